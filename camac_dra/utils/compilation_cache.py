@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import hashlib
 import pickle
+import sys
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -25,11 +27,13 @@ class OptionalCache(FunctionCache):
     def load_overload(self, sig: Any, target_context: Any) -> Any:
         """Return the machine code for a signature, or None."""
         try:
-            return super().load_overload(sig, target_context)
+            if (code := super().load_overload(sig, target_context)) is not None:
+                return code
         except Exception:  # noqa: BLE001 (unpickling can raise anything)
             with suppress(OSError):
                 self.flush()  # saving reads the index too
-            return None
+        _announce_compilation()
+        return None
 
     def save_overload(self, sig: Any, data: Any) -> None:
         """Save the machine code for a signature, if possible."""
@@ -37,12 +41,25 @@ class OptionalCache(FunctionCache):
             super().save_overload(sig, data)
 
 
+@cache
+def _announce_compilation() -> None:
+    if sys.stderr is not None and sys.stderr.isatty():
+        sys.stderr.write("Compiling inner loops; later runs reuse them\n")
+
+
 class _CheckedFiles(IndexDataCacheFile):
     """Cache files whose machine code ends in a checksum of itself and of the source.
 
     Numba writes the index first, and reuses file names. If the disk fills in between, the new index points
-    to the code of the old source.
+    to the code of the old source. Two concurrent writers may also pick one name for different code.
     """
+
+    def save(self, key: Any, data: Any) -> None:
+        super().save(key, (key, data))
+
+    def load(self, key: Any) -> Any:
+        saved_key, data = super().load(key) or (None, None)
+        return data if saved_key == key else None
 
     def _save_data(self, name: str, data: Any) -> None:
         pickled = self._dump(data)

@@ -145,7 +145,6 @@ def measure(file: Path, design: str, max_steps: int | None) -> Measurement:
     """Run one design in this process, which must be new."""
     resource.setrlimit(resource.RLIMIT_AS, (MAX_ADDRESS_SPACE, MAX_ADDRESS_SPACE))
     import_module("camac_dra.environment.dynamics.queue_plan")  # the solver
-    import_module("camac_dra.models.forecasting.network").compile_loops()  # Numba
     imports = peak_mib()
     config = build_config(str(file), DESIGNS[design])
     if max_steps is not None and max_steps < config.environment.max_episode_length:

@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import select
 import sys
 import threading
 import time
@@ -11,6 +12,7 @@ from contextlib import closing
 
 import pytest
 
+from camac_dra.coordination.bus import shard_socket
 from camac_dra.coordination.bus.shard_socket import ShardSockets, serve
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract sockets")
@@ -67,6 +69,21 @@ def test_each_thread_gets_its_own_whole_reply(shard):
 def test_a_late_reply_answers_no_other_request(shard):
     assert shard.call(b"slow", 0.01) is None
     assert shard.call(b"next") == b"next" * 1000
+
+
+def test_a_large_reply_that_came_in_time_is_read_after_the_deadline(shard, monkeypatch):
+    monkeypatch.setattr(shard_socket, "_TRANSFER_SECONDS", DEADLINE)
+    connection = shard.sockets.send(shard.name, bytes(8000))
+    poll = select.poll()
+    poll.register(connection, select.POLLIN)
+    assert poll.poll(1000 * DEADLINE)
+    assert len(shard.sockets.receive(connection, time.monotonic())) == 8_000_000
+
+
+def test_few_connections_stay_open_after_a_burst(shard):
+    connections = [shard.sockets.send(shard.name, b"x") for _ in range(20)]
+    assert all(shard.sockets.receive(each, time.monotonic() + DEADLINE) for each in connections)
+    assert sum(each.fileno() >= 0 for each in connections) == 8
 
 
 def test_closing_ends_a_wait(shard):

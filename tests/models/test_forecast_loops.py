@@ -9,6 +9,7 @@ import pytest
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.forecasting import arrivals, bids, features, network, prices
 from camac_dra.utils.compilation import CompiledFunction
+from camac_dra.utils.errors import ModelError
 from tests.forecasting import forecast_problem, held_out_env, new_agents
 
 
@@ -70,3 +71,19 @@ def test_any_announced_patience_gives_valid_bids(tmp_path, value):
     heard[:, 1, :, bids._PATIENCE] = value
     shares = agents.bid(view, heard)
     assert ((shares >= 0.0) & (shares <= 1.0)).all()
+
+
+def test_a_short_announcement_is_refused(tmp_path):
+    agents = network.ForecastNetwork(1)
+    view = agents.view(held_out_env(forecast_problem(tmp_path)).observations)
+    with pytest.raises(ModelError, match="must have 52 values, got 5"):
+        agents.bid(view, agents.announce(view)[..., :5])
+
+
+@pytest.mark.parametrize("start", [(-1, 48), (0, 0), (24, -1), (np.nan, 48), (24, np.inf)])
+def test_an_observation_with_an_impossible_horizon_is_refused(tmp_path, start):
+    config = forecast_problem(tmp_path)
+    observations = held_out_env(config).observations
+    observations[..., :2] = start
+    with pytest.raises(ModelError, match="steps per day"):
+        new_agents(config).actions(observations)

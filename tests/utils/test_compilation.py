@@ -13,6 +13,7 @@ import pytest
 from numba.core.caching import IndexDataCacheFile
 
 from camac_dra.utils.compilation import compiled
+from camac_dra.utils.compilation_cache import _announce_compilation
 
 
 @pytest.fixture
@@ -86,3 +87,19 @@ def test_a_process_with_old_source_does_not_cache_its_code_for_the_new(load):
 def test_importing_compiled_functions_does_not_load_numba():
     code = "import sys, camac_dra.planning.queue_loop; assert 'numba' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
+
+
+def test_code_that_a_concurrent_writer_saved_under_the_same_name_is_not_used(load, tmp_path):
+    assert [load(1)(1), load(1)(0.5)] == [2, 1.5]
+    for_integers, for_floats = sorted(tmp_path.rglob("*.nbc"))
+    for_floats.write_bytes(for_integers.read_bytes())
+    assert load(1)(0.5) == 1.5
+
+
+def test_a_terminal_is_told_once_and_only_if_code_is_compiled(load, capsys, monkeypatch):
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: True)
+    for notices in (1, 0):
+        _announce_compilation.cache_clear()
+        load(1)(1)
+        load(1)(0.5)
+        assert capsys.readouterr().err.count("Compiling") == notices

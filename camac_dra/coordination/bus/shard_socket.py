@@ -21,6 +21,8 @@ from contextlib import ExitStack, closing, suppress
 _LENGTH = struct.Struct("<Q")  # precedes each request and reply
 _CREDENTIALS = struct.Struct("iII")  # process, user and group
 _CHECK_SECONDS = 0.1
+_TRANSFER_SECONDS = 0.25  # for the rest of a reply that has begun to arrive
+_MAX_IDLE = 8  # connections
 _MAX_REQUEST_BYTES = 2**16  # fits the socket's buffer, so that a frozen shard blocks no sender
 
 
@@ -69,12 +71,15 @@ class ShardSockets:
 
     def receive(self, connection: socket.socket, deadline: float) -> bytearray | None:
         """Return the reply to `send`, or None if the shard has died or missed the monotonic ``deadline``."""
-        with suppress(OSError), ExitStack() as on_failure:
-            on_failure.enter_context(connection)  # a late reply must not answer another request
+        with suppress(OSError), ExitStack() as unless_reused:
+            unless_reused.enter_context(connection)  # a late reply must not answer another request
             (length,) = _LENGTH.unpack(self._read(connection, _LENGTH.size, deadline))
-            reply = self._read(connection, length, deadline)
-            on_failure.pop_all()
-            self._idle.append(connection)
+            # Another shard may have used up the time, while this one waited for room in the buffer.
+            reply = self._read(connection, length, max(deadline, time.monotonic() + _TRANSFER_SECONDS))
+            connection.setblocking(False)
+            if len(self._idle) < _MAX_IDLE:
+                unless_reused.pop_all()
+                self._idle.append(connection)
             if self._stop.is_set():
                 self.close()
             return reply

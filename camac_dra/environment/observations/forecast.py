@@ -30,6 +30,7 @@ from camac_dra.environment.observations.timeline import (
     known_median,
 )
 from camac_dra.environment.state import EnvironmentState
+from camac_dra.utils.errors import ModelError
 
 _UNKNOWN = -9.0  # stands for NaN, since observations are finite; known values are at least -2
 _MAX_HOLDING_COST = 2.0  # per step: the whole range of the scaled prices, so that waiting never pays
@@ -58,7 +59,16 @@ def _row_counts(periods: int) -> list[int]:
 
 
 _NUM_ROWS = sum(_row_counts(MAX_PERIODS))  # with padding, so that a policy fits any deadline and step length
-_horizon = lru_cache(Horizon)  # keeps its arrays
+
+
+@lru_cache  # a horizon keeps its arrays
+def _horizon(day: float, steps: float) -> Horizon:
+    if not 1 <= day <= steps < np.inf:  # compiled loops derive indices from them
+        raise ModelError(
+            "an observation must begin with the steps per day and a horizon of at least a day, got "
+            f"{day:g} and {steps:g}. Pass the environment's observations unchanged"
+        )
+    return Horizon(int(day), int(steps))
 
 
 def _parts(table: np.ndarray, horizon: Horizon) -> list[np.ndarray]:
@@ -96,7 +106,7 @@ class ForecastView:
     def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
         """Decode the observations (B, n, F) of one step."""
         table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources).swapaxes(2, 3)
-        horizon = _horizon(int(table[0, 0, 0, Scalar.DAY]), int(table[0, 0, 0, Scalar.HORIZON]))
+        horizon = _horizon(float(table[0, 0, 0, Scalar.DAY]), float(table[0, 0, 0, Scalar.HORIZON]))
         scalars, price, error, published, arrivals, due, pool_due = _parts(table, horizon)
         series = Series(horizon, *map(_decode, (price[:, 0], error[:, 0], published[:, 0], arrivals)))
         return cls(scalars.astype(float), series, due.astype(float), pool_due.astype(float))

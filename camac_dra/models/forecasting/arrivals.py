@@ -15,7 +15,7 @@ from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.observations.timeline import HOURS, known_mean
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples
 from camac_dra.models.forecasting.forecaster import RidgeRegression
-from camac_dra.models.forecasting.vectors import known, mean, variance
+from camac_dra.models.forecasting.vectors import known_or_zero, mean, variance
 from camac_dra.models.stacking import stackable
 from camac_dra.utils.compilation import compiled, dense
 
@@ -82,8 +82,8 @@ def _moments(series: np.ndarray) -> np.ndarray:
         recent = series[index, -LOOKBACK:]
         for day in range(len(daily_means)):
             daily_means[day] = mean(recent[day * HOURS : (day + 1) * HOURS])
-        moments[index, 0] = mean(known(series[index]))
-        moments[index, 1] = variance(known(daily_means))
+        moments[index, 0] = mean(known_or_zero(series[index]))
+        moments[index, 1] = variance(known_or_zero(daily_means))
     return moments
 
 
@@ -108,14 +108,14 @@ def _describe(series: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 def _daily_profile(days: np.ndarray) -> np.ndarray:
     """Return the mean (L,) of ``days`` (D, L), flattened as far as noise explains its shape."""
     profile = _mean_day(days)
-    level = mean(known(profile))
+    level = mean(known_or_zero(profile))
     scatter = np.empty(len(days))
     residuals = np.empty(HOURS)
     for day in range(len(days)):
         for hour in range(HOURS):
             residuals[hour] = days[day, hour] - profile[hour]
         scatter[day] = variance(residuals)  # NaN for an incomplete day
-    scatter = known(scatter)
+    scatter = known_or_zero(scatter)
     noise = mean(scatter) / max(len(scatter) - 1, 1)
     for hour in range(HOURS):
         if np.isnan(profile[hour]):

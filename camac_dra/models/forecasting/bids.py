@@ -24,8 +24,10 @@ from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, fore
 from camac_dra.models.forecasting.prices import PriceForecast
 from camac_dra.models.forecasting.vectors import clip
 from camac_dra.utils.compilation import compiled, dense
+from camac_dra.utils.errors import ModelError
 
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
+_ANNOUNCED = _FORECAST + len(ERROR_GROWTH)
 _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _VALUE_RANKS = np.linspace(0.0, 1.0, len(PRICES) - _SLACK_LEVELS)  # of the higher premiums, for due work
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
@@ -51,6 +53,8 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
 
     ``announcements`` (B, m, R, 52) include the agents' own. The usual load of silent agents counts as urgent.
     """
+    if announcements.shape[-1] != _ANNOUNCED:
+        raise ModelError(f"an announcement must have {_ANNOUNCED} values, got {announcements.shape[-1]}")
     horizon = view.series.horizon
     hours = forecast_hours(horizon)
     periods = _periods_by_premium(len(horizon.edges))
@@ -116,7 +120,7 @@ def _common_headroom(capacity: float, outlook: _Outlook) -> np.ndarray:
 
 @compiled
 def _loads(announcements: np.ndarray) -> tuple[float, float]:
-    """Return the mean arrivals of all announcing agents, and of those that can wait, which are never zero."""
+    """Return the mean arrivals of all announcing agents, and of those that can wait (at least `SMALLEST`)."""
     total = deferrable = 0.0
     for agent in range(len(announcements)):
         total += announcements[agent, _LOAD]

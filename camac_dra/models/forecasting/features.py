@@ -17,10 +17,10 @@ from camac_dra.models.forecasting.vectors import (
     column,
     difference,
     dot,
+    matmul,
     mean,
     mean_distance,
     median,
-    product,
     row_means,
     running_sums,
     variance,
@@ -187,8 +187,8 @@ def _find_patterns(days: np.ndarray) -> _Patterns:
             changes[day, hour] = days[day, hour] - previous
             rescaled[day, hour] = changes[day, hour] / scale
             previous = days[day, hour]
-    profiles = product(_PROFILE_WEIGHTS, rescaled[1:])
-    expected = product(_PROFILE_WEIGHTS, rescaled[:-1])
+    profiles = matmul(_PROFILE_WEIGHTS, rescaled[1:])
+    expected = matmul(_PROFILE_WEIGHTS, rescaled[:-1])
     surprises = np.empty(expected.shape)
     for profile in range(len(expected)):
         for hour in range(HOURS):
@@ -211,7 +211,7 @@ def _write_predictors(patterns: _Patterns, values: np.ndarray) -> None:
     """Fill the first `NUM_PREDICTORS` columns of ``values`` (L, F)."""
     days, profiles, paths, surprises = patterns.days, patterns.profiles, patterns.paths, patterns.surprises
     drifts = row_means(profiles)
-    earlier = product(_PROFILE_WEIGHTS, days[:-1])
+    earlier = matmul(_PROFILE_WEIGHTS, days[:-1])
     mean_surprises = row_means(surprises)
     by_level, by_shape = _analogue_forecasts(days, patterns.day_paths)
     amplitude = _amplitude(patterns.latest, patterns.expected[_USUAL])

@@ -75,7 +75,7 @@ class ForecastNetwork(nn.Module):
 
 @cache
 def compile_loops() -> None:
-    """Compile the loops of a decision, or load them from disk, so that no deadline has to cover that."""
+    """Compile the loops, or load them from disk, so that no decision's deadline has to cover that."""
     observations = np.zeros((1, 1, observation_size(1)), np.float32)
     observations[..., [Scalar.DAY, Scalar.HORIZON, Scalar.PATIENCE]] = HOURS
     view = ForecastView.of(observations, 1)

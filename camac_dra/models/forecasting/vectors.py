@@ -1,4 +1,4 @@
-"""Arithmetic on short vectors, for compiled functions. NumPy's equivalents take seconds to compile."""
+"""Arithmetic on short, non-empty vectors for compiled functions. NumPy's own takes seconds to compile."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def median(values: np.ndarray) -> float:
 
 
 @compiled
-def known(values: np.ndarray) -> np.ndarray:
+def known_or_zero(values: np.ndarray) -> np.ndarray:
     """Return the values that are not NaN, or a single 0 if there are none."""
     result = np.zeros(len(values))
     count = 0
@@ -117,7 +117,7 @@ def running_sums(rows: np.ndarray) -> np.ndarray:
 
 
 @compiled
-def product(weights: np.ndarray, rows: np.ndarray) -> np.ndarray:
+def matmul(weights: np.ndarray, rows: np.ndarray) -> np.ndarray:
     """Return the matrix product ``weights @ rows``."""
     result = np.zeros((len(weights), rows.shape[1]))
     for mixture in range(len(weights)):

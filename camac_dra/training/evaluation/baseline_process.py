@@ -170,8 +170,9 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     log = LogCollector("")
     keep_freed_memory()
     collect_garbage_rarely()
-    if request.awaits_policy and hasattr(os, "nice"):  # not on Windows
-        os.nice(_NICENESS)
+    if request.awaits_policy:
+        with suppress(OSError, AttributeError):  # not in every sandbox, or on Windows
+            os.nice(_NICENESS)
     results: dict[_Job, Result] = {}
 
     def work_on(jobs: Iterable[_Job]) -> None:

@@ -106,7 +106,7 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
         authentication_token_setup.maybe_enable_token_auth_if_token_available()
     is_loopback = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
     with packed(files) as modules, _on_loopback() if is_loopback else nullcontext():
-        shipped = {"py_modules": modules, "excludes": ["*.pyc"]}  # Numba's cache suits equal processors
+        shipped = {"py_modules": modules, "excludes": ["*.pyc"]}  # nodes can reuse Numba's cache
         job = _job_environment() or {}
         # Ray refuses a field that both a job and its driver set.
         ray.init(
