@@ -6,7 +6,6 @@ import importlib.util
 import os
 import pickle
 import queue
-import signal
 import sys
 import threading
 import traceback
@@ -52,9 +51,6 @@ def _read_until_closed(from_parent: BinaryIO, messages: queue.SimpleQueue[Any]) 
 
 
 def _main() -> None:
-    if sys.platform != "win32":  # the terminal would stop a background job that uses it
-        signal.signal(signal.SIGTTOU, signal.SIG_IGN)
-        signal.signal(signal.SIGTTIN, signal.SIG_IGN)
     from_parent, to_parent = _take_pipes()
     messages: queue.SimpleQueue[Any] = queue.SimpleQueue()
 

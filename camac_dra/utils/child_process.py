@@ -43,8 +43,8 @@ class ChildProcess:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL if quiet else None,
             env={**os.environ, **(variables or {})},
-            process_group=0,  # Linux would give a new session as much CPU time as all of the parent's
-            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # the group, on Windows
+            start_new_session=True,
+            creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0),  # the same, on Windows
         )
         self._to_child = cast("IO[bytes]", self.process.stdin)
         self._from_child = cast("IO[bytes]", self.process.stdout)

@@ -1,7 +1,6 @@
 """Functions for a `ChildProcess` to run."""
 
 import os
-import signal
 import sys
 import time
 from dataclasses import dataclass
@@ -20,8 +19,7 @@ def echo(receive, send):
 
 
 def describe(receive, send):
-    assert signal.getsignal(signal.SIGTTOU) == signal.SIG_IGN, "a warning on the terminal could stop it"
-    send((os.getpgrp(), os.getsid(0), os.environ["GREETING"], set(sys.modules)))
+    send((os.getsid(0), os.environ["GREETING"], set(sys.modules)))
 
 
 def fail(receive, send):

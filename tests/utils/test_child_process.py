@@ -23,12 +23,11 @@ def test_messages_pass_despite_stray_output(capfd, root):
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no sessions")
-def test_child_has_its_own_process_group_and_imports_no_package():
+def test_child_has_its_own_session_and_imports_no_package():
     with closing(ChildProcess(small_children.describe, variables={"GREETING": "hello"})) as child:
-        group, session, greeting, modules = child.receive()
+        session, greeting, modules = child.receive()
         assert child.process.wait(DEADLINE) == 0
-    assert group != os.getpgrp(), "the terminal signals a whole group"
-    assert session == os.getsid(0), "niceness counts only within a session"
+    assert session != os.getsid(0)
     assert greeting == "hello"
     assert not {"camac_dra", "tests"} & modules
 

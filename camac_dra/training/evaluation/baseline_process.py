@@ -31,7 +31,6 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 _log = logging.getLogger(__name__)
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
-_NICENESS = 5  # beside a deployment, whose decisions are sequential; more would starve it on a busy machine
 _Job = BaselineJob | PolicyJob
 
 
@@ -170,9 +169,6 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     log = LogCollector("")
     keep_freed_memory()
     collect_garbage_rarely()
-    if request.awaits_policy:
-        with suppress(OSError, AttributeError):  # not in every sandbox, or on Windows
-            os.nice(_NICENESS)
     results: dict[_Job, Result] = {}
 
     def work_on(jobs: Iterable[_Job]) -> None:
