@@ -203,7 +203,7 @@ def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path
     assert rows["learning"]["share"] > rows["trained"]["share"] - 0.005, "learning in place does no harm"
     assert stored["verdict"]["rival"] == "receding_horizon"
     assert stored["verdict"]["outcome"] in ("tie", "win")
-    assert len(event_steps(comparison.parent)["evaluation/score"]) == 10
+    assert event_steps(comparison.parent)["evaluation/score"] == [840, 1680]
     assert rows["learning"]["on_time"] >= 0.999
     for pattern in ("report.html", "events.out.*", "checkpoints/*", "deployed/learned/iteration_*"):
         assert list(comparison.parent.glob(pattern))
