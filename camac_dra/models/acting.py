@@ -183,6 +183,8 @@ class JointPolicy:
                     f"{np.shape(observations)}. For some of the agents, pass their indices as agents"
                 )
             observations = self.team.network_inputs(np.asarray(observations), indices)
+        if self.forecasts:  # bids need no distribution
+            return self._forecast_bids(observations, indices)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
 
@@ -228,7 +230,7 @@ class JointPolicy:
     def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
         """Return the networks' outputs (B, n, O), and update any recurrent hidden state."""
         if self.forecasts:
-            return self._forecast_bids(observations.numpy(), agents)
+            return torch.from_numpy(self._forecast_bids(observations.numpy(), agents)).flatten(2)
         parts = []
         for selector, team_indices, actor in self._agents_by_actor(agents, len(observations)):
             observed = observations[:, selector]
@@ -243,15 +245,17 @@ class JointPolicy:
             parts.append((selector, from_rows(inputs.t(), shape, size)))
         return _scatter(parts)
 
-    def _forecast_bids(self, observations: np.ndarray, agents: np.ndarray | None) -> torch.Tensor:
-        """Return the `_head_inputs` of agents that hear each other's forecasts before they bid."""
+    def _forecast_bids(self, observations: np.ndarray, agents: np.ndarray | None) -> np.ndarray:
+        """Return the bids (B, n, P, R) of agents that hear each other's forecasts before they bid."""
         groups = [
             (selector, actor.torso, actor.torso.view(observations[:, selector]))
             for selector, _, actor in self._agents_by_actor(agents, len(observations))
         ]
         heard = np.concatenate([network.announce(view) for _, network, view in groups], axis=1)
-        bids = [(selector, network.bid(view, heard)) for selector, network, view in groups]
-        return _scatter([(selector, torch.from_numpy(bid).flatten(2)) for selector, bid in bids])
+        bids = np.empty((*observations.shape[:2], *self.actors[0].head.action_shape), np.float32)
+        for selector, network, view in groups:
+            bids[:, selector] = network.bid(view, heard)
+        return bids
 
     def _agents_by_actor(self, agents: np.ndarray | None, num_envs: int) -> Iterator[tuple[Any, Any, Actor]]:
         """Group ``agents``, by default all, by the actor or the stack of actors that controls them.

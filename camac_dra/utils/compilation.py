@@ -34,9 +34,10 @@ def inlined(function: Function) -> Function:
     return cast(Function, CompiledFunction(function, forceinline=True, _nrt=False))
 
 
-def dense(values: np.ndarray) -> np.ndarray:
-    """Return a writable float64 copy in C order, so that a compiled function always gets the same type."""
-    return np.array(values, np.float64, order="C")
+def dense(values: np.ndarray, dtype: type = np.float64) -> np.ndarray:
+    """Return a writable array in C order, copied if necessary, so that a compiled function gets one type."""
+    is_ready = values.flags.carray and values.dtype == dtype
+    return values if is_ready else np.array(values, dtype, order="C")
 
 
 class CompiledFunction:

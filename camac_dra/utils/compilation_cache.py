@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from numba.core.caching import FunctionCache, IndexDataCacheFile
+from numba.core.runtime import rtsys
 
 _CHECKSUM_BYTES = hashlib.sha256().digest_size
 
@@ -26,8 +27,9 @@ class OptionalCache(FunctionCache):
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
         """Return the machine code for a signature, or None."""
+        rtsys.initialize(target_context)  # Numba's own method loads the whole compiler, which takes a second
         try:
-            if (code := super().load_overload(sig, target_context)) is not None:
+            if (code := self._load_overload(sig, target_context)) is not None:
                 return code
         except Exception:  # noqa: BLE001 (unpickling can raise anything)
             with suppress(OSError):

@@ -44,8 +44,7 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
     first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which demand fits
     if not first.any():
         return np.zeros(first.shape)
-    above = _demand_at_index(total, np.maximum(first - 1, 0))
-    below = _demand_at_index(total, first)
+    above, below = _demand_around(total, np.maximum(first - 1, 0))
     part = (above - np.where(first > 0, capacity, 0.0)) / np.maximum(above - below, SMALLEST)
     return np.where(first > 0, first - 1 + np.clip(part, 0.0, 1.0), 0.0)
 
@@ -58,19 +57,16 @@ def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
     if demand.shape[-2] == 1 or not level.any():
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
-    whole = _demand_at_index(demand, low)
-    less = _demand_at_index(demand, low + 1)
+    whole, less = _demand_around(demand, low)
     return whole + (level - low) * (less - whole)
 
 
-def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
-    """Look up the demand (..., R) at the price whose position in the price grid is ``index`` (..., R).
-
-    The demand is zero if the index is past the end of the grid.
-    """
+def _demand_around(demand: FloatArray, index: np.ndarray) -> tuple[FloatArray, FloatArray]:
+    """Return the demand (..., R) at the grid price ``index`` (..., R), and at the next price or else 0."""
     last = demand.shape[-2] - 1
-    curves = np.indices((*demand.shape[:-2], demand.shape[-1]), sparse=True)
-    return np.where(index > last, 0.0, demand[*curves[:-1], np.minimum(index, last), curves[-1]])
+    *curves, resources = np.indices((*demand.shape[:-2], demand.shape[-1]), sparse=True)
+    following = demand[*curves, np.minimum(index + 1, last), resources]
+    return demand[*curves, index, resources], np.where(index < last, following, 0.0)
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -122,10 +118,10 @@ class Clearing:
             capacity: (B or 1, K, R).
             prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
         """
-        available = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
         if self.groups is None:
-            level = self.classes.min_or_default(clearing_level(total, available), 0.0)
+            level = self.classes.min_or_default(clearing_level(total, capacity), 0.0)
             return demand_at(demand, level), level
+        available = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
         if len(prices) == 1:
             return self._fit(demand, total, available, self.groups)
         class_level = _class_price_levels(total, available, prices, self.groups)
@@ -200,8 +196,8 @@ def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArr
     capacity. These differ if serving one unit takes k > 1 units of capacity. The curve at price p then uses
     the agent's bid for price k * p.
     """
-    needed = capacity_per_served_unit(max_request, pending)
-    if shares.shape[2] > 1 and (needed > 1.0).any():
+    if shares.shape[2] > 1 and max_request is not pending and (max_request > pending).any():
+        needed = capacity_per_served_unit(max_request, pending)
         levels = np.interp(PRICES[:, None] * needed[:, :, None], PRICES, np.arange(len(PRICES)))
         shares = demand_at(shares[:, :, None], levels)
     return non_increasing(

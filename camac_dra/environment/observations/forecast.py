@@ -20,17 +20,11 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.observations.slack import required_patience, work_due_by_slack
-from camac_dra.environment.observations.timeline import (
-    MAX_PERIODS,
-    WINDOW,
-    Horizon,
-    Series,
-    Timeline,
-    known_mean,
-    known_median,
-)
+from camac_dra.environment.observations.timeline import MAX_PERIODS, WINDOW, Horizon, Series, Timeline
 from camac_dra.environment.state import EnvironmentState
+from camac_dra.utils.compilation import compiled, dense, inlined
 from camac_dra.utils.errors import ModelError
+from camac_dra.utils.vectors import clip, extremes, known_mean, median
 
 _UNKNOWN = -9.0  # stands for NaN, since observations are finite; known values are at least -2
 _MAX_HOLDING_COST = 2.0  # per step: the whole range of the scaled prices, so that waiting never pays
@@ -71,10 +65,10 @@ def _horizon(day: float, steps: float) -> Horizon:
     return Horizon(int(day), int(steps))
 
 
-def _parts(table: np.ndarray, horizon: Horizon) -> list[np.ndarray]:
-    """Return views of the parts of a ``table`` (B, N, R, rows), in the order of `_row_counts`."""
-    bounds = accumulate(_row_counts(len(horizon.middles)), initial=0)
-    return [table[..., start:end] for start, end in pairwise(bounds)]
+@lru_cache
+def _part_bounds(periods: int) -> tuple[int, ...]:
+    """Return the first row of each part in `_row_counts`, and the end of the last one."""
+    return tuple(accumulate(_row_counts(periods), initial=0))
 
 
 def observation_size(num_resources: int) -> int:
@@ -105,21 +99,28 @@ class ForecastView:
     @classmethod
     def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
         """Decode the observations (B, n, F) of one step."""
-        table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources).swapaxes(2, 3)
+        table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources)
+        table = dense(table.swapaxes(2, 3), np.float32)
         horizon = _horizon(float(table[0, 0, 0, Scalar.DAY]), float(table[0, 0, 0, Scalar.HORIZON]))
-        scalars, price, error, published, arrivals, due, pool_due = _parts(table, horizon)
-        series = Series(horizon, *map(_decode, (price[:, 0], error[:, 0], published[:, 0], arrivals)))
-        return cls(scalars.astype(float), series, due.astype(float), pool_due.astype(float))
+        parts = list(pairwise(_part_bounds(len(horizon.middles))))
+        prices = [_read_rows(table, 1, *rows)[:, 0] for rows in parts[1:4]]  # the same for all agents
+        scalars, arrivals, due, pool_due = (
+            _read_rows(table, table.shape[1], *rows) for rows in (parts[0], *parts[4:])
+        )
+        return cls(scalars, Series(horizon, prices[0], prices[1], prices[2], arrivals), due, pool_due)
 
 
-def _encode(values: np.ndarray) -> np.ndarray:
-    return np.fmax(values.astype(np.float32), _UNKNOWN)
-
-
-def _decode(values: np.ndarray) -> np.ndarray:
-    decoded = values.astype(float)
-    np.putmask(decoded, decoded == _UNKNOWN, np.nan)
-    return decoded
+@compiled
+def _read_rows(table: np.ndarray, agents: int, start: int, end: int) -> np.ndarray:
+    """Return a part (B, agents, R, rows) of ``table`` (B, n, R, rows), with NaN for unknown values."""
+    values = np.empty((len(table), agents, table.shape[2], end - start))
+    for env in range(len(table)):
+        for agent in range(agents):
+            for resource in range(table.shape[2]):
+                rows, decoded = table[env, agent, resource, start:end], values[env, agent, resource]
+                for row in range(len(rows)):
+                    decoded[row] = np.nan if rows[row] == _UNKNOWN else rows[row]
+    return values
 
 
 class ForecastObserver:
@@ -130,6 +131,8 @@ class ForecastObserver:
         self._constraints = constraints
         self._dynamics = dynamics
         self._patience = required_patience(dynamics)  # (N,)
+        self._can_wait = self._patience[:, None] > 1
+        self._limits = np.minimum(constraints.agent_limit / constraints.unit, _UNLIMITED)  # (N, R)
         self._pool = np.unique(constraints.membership.T, axis=0, return_inverse=True)[1].ravel()  # (N,)
         self._pools = Groups.from_membership(self._pool == np.unique(self._pool)[:, None])
         self._common_groups = constraints.membership.all(axis=1)  # (K,)
@@ -150,33 +153,25 @@ class ForecastObserver:
         """Return observations (B, N, F) float32."""
         self._timeline.observe(state)
         series = self._timeline.series()
-        unit = self._constraints.unit[:, None]
-        centre, scale = _price_scale(series)
-        prices = (series.price - centre, series.error, series.published - centre)
+        unit = self._constraints.unit
+        table, scale, load = encode_series(series, unit)
+        self._write_scalars(state, load + _IDLE_LOAD, scale)
         due = work_due_by_slack(state, self._dynamics, self._patience, series.horizon.edges)
-        due = due.swapaxes(2, 3) / unit  # (B, N, R, T + 1)
-        self._write_scalars(state, series, scale[:, None, :, 0])
-        contents = [
-            self._scalars,
-            *(_encode((part / scale).clip(-2.0, 2.0))[:, None] for part in prices),
-            _encode(series.arrivals / unit),
-            due,
-            self._pool_total(due),
-        ]
-        table = np.zeros((*due.shape[:3], _NUM_ROWS), np.float32)
-        for part, values in zip(_parts(table, series.horizon), contents, strict=True):
-            part[:] = values
+        due = due.swapaxes(2, 3) / unit[:, None]  # (B, N, R, T + 1)
+        *_, queue, pool_queue, end = _part_bounds(len(series.horizon.middles))
+        table[..., : len(Scalar)] = self._scalars
+        table[..., queue:pool_queue] = due
+        table[..., pool_queue:end] = self._pool_total(due)
         return table.swapaxes(2, 3).reshape(*due.shape[:2], -1)
 
-    def _write_scalars(self, state: EnvironmentState, series: Series, price_scale: np.ndarray) -> None:
+    def _write_scalars(self, state: EnvironmentState, load: np.ndarray, price_scale: np.ndarray) -> None:
+        """Update the scalars that vary, given the mean arrivals (B, N, R) and the prices' scale (B, 1, R)."""
         groups = self._constraints.groups
         unit = self._constraints.unit
-        load = known_mean(series.arrivals, axis=-1) / unit + _IDLE_LOAD  # (B, N, R)
         pool_load = self._pool_total(load)
         # Pools that share a group plan with parts of its capacity, in proportion to their loads.
         capacity = pool_load * groups.min_over_groups(state.capacity / unit / groups.load(load))
-        limits = np.minimum(self._constraints.agent_limit / unit, _UNLIMITED)
-        max_use = self._pool_total(np.where(self._patience[:, None] > 1, limits, load))
+        max_use = self._pool_total(np.where(self._can_wait, self._limits, load))
         holding_cost = state.weights[..., None] * self._dynamics.problem.holding_cost / price_scale
         self._scalars[..., Scalar.PREMIUM] = state.last_paid
         self._scalars[..., Scalar.HOLDING_COST] = np.minimum(holding_cost, _MAX_HOLDING_COST)
@@ -188,16 +183,79 @@ class ForecastObserver:
     def _pool_total(self, amounts: np.ndarray) -> np.ndarray:
         """Replace each agent's ``amounts`` (B, N, ...) by the sum over its pool."""
         totals = self._pools.load(amounts.reshape(*amounts.shape[:2], -1))
-        return totals[:, self._pool].reshape(amounts.shape)
+        return totals.take(self._pool, axis=1).reshape(amounts.shape)
 
 
-def _price_scale(series: Series) -> tuple[np.ndarray, np.ndarray]:
-    """Return a centre and a scale, (B, R, 1) each, that map all known prices into [-1, 1].
+def encode_series(series: Series, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return a table (B, N, R, rows) of ``series``, the prices' scale (B, 1, R) and mean arrivals (B, N, R).
+
+    Amounts are in each resource's ``unit`` (R,). The rows of the scalars and the queues are zero.
+    """
+    _, price, error, published, arrivals, *_ = _part_bounds(len(series.horizon.middles))
+    table = np.zeros((*series.arrivals.shape[:3], _NUM_ROWS), np.float32)
+    prices = map(dense, (series.price, series.error, series.published))
+    scale = _write_prices(table, (price, error, published), *prices)
+    return table, scale, _write_arrivals(table, arrivals, dense(series.arrivals), dense(unit))
+
+
+@compiled
+def _write_prices(
+    table: np.ndarray,
+    starts: tuple[int, int, int],
+    price: np.ndarray,
+    error: np.ndarray,
+    published: np.ndarray,
+) -> np.ndarray:
+    """Write the prices of a `Series` to ``table`` (B, N, R, rows), and return their scale (B, 1, R)."""
+    scales = np.empty((len(table), 1, table.shape[2]))
+    for env in range(len(table)):
+        for resource in range(table.shape[2]):
+            centre, scale = _price_scale(price[env, resource], published[env, resource])
+            scales[env, 0, resource] = scale
+            parts = (price[env, resource], error[env, resource], published[env, resource])
+            for part, offset in enumerate((centre, 0.0, centre)):
+                for row, value in enumerate(parts[part]):
+                    table[env, 0, resource, starts[part] + row] = _encode(
+                        clip((value - offset) / scale, -2.0, 2.0)
+                    )
+            first = table[env, 0, resource, starts[0] : starts[2] + published.shape[2]]
+            for agent in range(1, table.shape[1]):
+                rows = table[env, agent, resource, starts[0] :]
+                for row in range(len(first)):
+                    rows[row] = first[row]
+    return scales
+
+
+@compiled
+def _price_scale(history: np.ndarray, published: np.ndarray) -> tuple[float, float]:
+    """Return a centre and a scale that map all known prices into [-1, 1].
 
     Around the median, float32 keeps the differences between ordinary prices, however large a spike is.
     The centre is NaN if no price is known.
     """
-    prices = np.concatenate([series.price, series.published], axis=-1)
-    centre = known_median(prices, axis=-1)
-    scale = np.fmax.reduce(np.abs(prices - centre), axis=-1, keepdims=True)
-    return centre, np.where(scale > 0.0, scale, 1.0)
+    prices = np.empty(len(history) + len(published))
+    for index in range(len(prices)):
+        prices[index] = history[index] if index < len(history) else published[index - len(history)]
+    centre = median(prices)
+    lowest, highest = extremes(prices)
+    return centre, max(highest - centre, centre - lowest) if highest > lowest else 1.0
+
+
+@compiled
+def _write_arrivals(table: np.ndarray, start: int, arrivals: np.ndarray, unit: np.ndarray) -> np.ndarray:
+    """Write ``arrivals`` (B, N, R, W) to ``table`` in each resource's ``unit``, and return their means."""
+    means = np.empty(arrivals.shape[:3])
+    for env in range(len(table)):
+        for agent in range(table.shape[1]):
+            for resource in range(len(unit)):
+                history, rows = arrivals[env, agent, resource], table[env, agent, resource, start:]
+                size = unit[resource]
+                for hour in range(len(history)):
+                    rows[hour] = _encode(history[hour] / size)
+                means[env, agent, resource] = known_mean(history) / size
+    return means
+
+
+@inlined
+def _encode(value: float) -> float:
+    return _UNKNOWN if np.isnan(value) else value

@@ -17,6 +17,7 @@ import numpy as np
 
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.state import HISTORY_DAYS, Draw, EnvironmentState
+from camac_dra.utils.compilation import compiled
 
 HOURS = 24
 WINDOW = HISTORY_DAYS * HOURS
@@ -104,14 +105,10 @@ class Timeline:
 
     def series(self) -> Series:
         """Return a copy of the information that is known after the last `add`."""
-        ends = (self._position - self._lags) % self._length
-        return Series(
-            horizon=self.horizon,
-            price=self._price[..., ends],
-            error=self._error[..., ends],
-            published=self._published.swapaxes(1, 2).copy(),
-            arrivals=self._arrivals.take(ends, axis=-1),
+        price, error, arrivals = (
+            read_ring(ring, self._position, self._lags) for ring in (self._price, self._error, self._arrivals)
         )
+        return Series(self.horizon, price, error, self._published.swapaxes(1, 2).copy(), arrivals)
 
     def _append(self, price: np.ndarray, published: np.ndarray, arrivals: np.ndarray) -> None:
         self._position = position = (self._position + 1) % self._length
@@ -125,23 +122,16 @@ class Timeline:
         self._arrivals[..., position] = arrived / np.where(measured > 0, measured, np.nan)
 
 
-def known_mean(values: np.ndarray, axis: int, default: np.ndarray | float = 0.0) -> np.ndarray:
-    """Return the mean of the values that are not NaN, or ``default`` where there are none."""
-    gaps = np.isnan(values)
-    if not gaps.any():
-        return values.sum(axis=axis) / values.shape[axis]
-    count = values.shape[axis] - gaps.sum(axis=axis)
-    return np.where(count > 0, np.where(gaps, 0.0, values).sum(axis=axis) / np.maximum(count, 1), default)
+def read_ring(ring: np.ndarray, position: int, lags: np.ndarray) -> np.ndarray:
+    """Return the values (..., W) that lie ``lags`` (W,) before ``position`` in ring buffers (..., length)."""
+    return _read_rings(ring.reshape(-1, ring.shape[-1]), position, lags).reshape(*ring.shape[:-1], len(lags))
 
 
-def known_median(values: np.ndarray, axis: int) -> np.ndarray:
-    """Return the median of the values that are not NaN, keeping ``axis``; NaN where there are none."""
-    ordered = np.sort(values, axis=axis)  # `np.nanmedian` is slow, and warns
-    length = values.shape[axis]
-    gaps = np.isnan(values)
-    if gaps.any():
-        count = length - gaps.sum(axis=axis, keepdims=True)
-        middle = np.take_along_axis(ordered, np.concatenate([(count - 1) // 2, count // 2], axis=axis), axis)
-    else:
-        middle = ordered.take([(length - 1) // 2, length // 2], axis=axis)
-    return middle.sum(axis=axis, keepdims=True) / 2.0
+@compiled
+def _read_rings(rings: np.ndarray, position: int, lags: np.ndarray) -> np.ndarray:
+    values = np.empty((len(rings), len(lags)))
+    for index in range(len(rings)):
+        ring, row = rings[index], values[index]
+        for hour in range(len(lags)):
+            row[hour] = ring[position - lags[hour]]
+    return values

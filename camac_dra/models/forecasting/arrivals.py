@@ -12,12 +12,12 @@ import numpy as np
 import torch
 
 from camac_dra.environment.allocation.groups import SMALLEST
-from camac_dra.environment.observations.timeline import HOURS, known_mean
+from camac_dra.environment.observations.timeline import HOURS
 from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_examples
 from camac_dra.models.forecasting.forecaster import RidgeRegression
-from camac_dra.models.forecasting.vectors import known_or_zero, mean, variance
 from camac_dra.models.stacking import stackable
-from camac_dra.utils.compilation import compiled, dense
+from camac_dra.utils.compilation import compiled, dense, inlined
+from camac_dra.utils.vectors import dot, known, known_mean, mean, nan_to_zero, variance
 
 _PERSISTENCE = 0.97  # of a deviation, per hour, until the data say otherwise
 _NUM_PREDICTORS = 2
@@ -40,15 +40,14 @@ class ArrivalForecaster(torch.nn.Module):
 
     def forward(self, history: np.ndarray) -> np.ndarray:
         """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
-        profile, predictors = _profile_and_predictors(history.swapaxes(0, 1))
-        deviation = self.regression(self._by_regression(predictors, 2)).numpy().reshape(profile.shape)
-        days = [profile + deviation, profile + deviation[..., -1:] * _DECAY]
-        return np.maximum(np.concatenate(days, axis=-1), 0.0).swapaxes(0, 1)
+        days = dense(history).reshape(*history.shape[:-1], -1, HOURS)
+        return _forecast(days, dense(self.regression.coefficients.numpy(), np.float32))
 
     def update(self, history: np.ndarray) -> None:
         """Learn from the latest day of ``history`` (B, n, R, W)."""
         history = history.swapaxes(0, 1)
-        variances = known_mean(np.square(history - known_mean(history, -1)[..., None]), -1)  # (n, B, R)
+        means = arrival_moments(history)[..., :1]
+        variances = arrival_moments(np.square(history - means))[..., 0]  # (n, B, R)
         # Every regression gains one day's weight, of which busier agents get more.
         total = variances.reshape(len(self.regression.prior), -1).sum(axis=1)
         scale = np.sqrt(np.where(total > 1e-12, total, np.inf))[:, None, None, None]
@@ -82,25 +81,50 @@ def _moments(series: np.ndarray) -> np.ndarray:
         recent = series[index, -LOOKBACK:]
         for day in range(len(daily_means)):
             daily_means[day] = mean(recent[day * HOURS : (day + 1) * HOURS])
-        moments[index, 0] = mean(known_or_zero(series[index]))
-        moments[index, 1] = variance(known_or_zero(daily_means))
+        moments[index, 0] = known_mean(series[index])
+        moments[index, 1] = nan_to_zero(variance(known(daily_means)))
     return moments
 
 
 @compiled
+def _forecast(history: np.ndarray, coefficients: np.ndarray) -> np.ndarray:
+    """Return forecasts (B, n, R, 48) from ``history`` (B, n, R, D, 24) and regressions (n or 1, L, X)."""
+    envs, agents, resources = history.shape[:3]
+    forecasts = np.empty((envs, agents, resources, 2 * HOURS))
+    for env in range(envs):
+        for agent in range(agents):
+            own = coefficients[agent * len(coefficients) // agents]
+            profiles, predictors = _describe(history[env, agent])
+            for resource in range(resources):
+                _extrapolate(profiles[resource], predictors[resource], own, forecasts[env, agent, resource])
+    return forecasts
+
+
+@inlined
+def _extrapolate(
+    profile: np.ndarray, predictors: np.ndarray, coefficients: np.ndarray, forecast: np.ndarray
+) -> None:
+    """Fill ``forecast`` (48,). On the second day, the first day's last deviation from the profile decays."""
+    deviation = 0.0
+    for lead in range(HOURS):
+        deviation = dot(predictors[lead], coefficients[lead])
+        forecast[lead] = max(profile[lead] + deviation, 0.0)
+    for lead in range(HOURS):
+        forecast[HOURS + lead] = max(profile[lead] + deviation * _DECAY[lead], 0.0)
+
+
+@compiled
 def _describe(series: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the profiles (M, L) and the predictors (M, L, X) of ``series`` (M, D, 24)."""
+    """Return the profiles (M, L) and the predictors (M, L, X) of the last days of ``series`` (M, D, 24)."""
     profiles = np.empty((len(series), HOURS))
     predictors = np.empty((len(series), HOURS, _NUM_PREDICTORS))
     for index in range(len(series)):
-        days = series[index]
+        days = series[index, -LOOKBACK // HOURS :]
         profile = _daily_profile(days)
-        now = days[-1, -1] - profile[-1]
         for lead in range(HOURS):
-            last_week = days[-7, lead] - profile[lead]
             profiles[index, lead] = profile[lead]
-            predictors[index, lead, 0] = 0.0 if np.isnan(now) else now
-            predictors[index, lead, 1] = 0.0 if np.isnan(last_week) else last_week
+            predictors[index, lead, 0] = nan_to_zero(days[-1, -1] - profile[-1])
+            predictors[index, lead, 1] = nan_to_zero(days[-7, lead] - profile[lead])
     return profiles, predictors
 
 
@@ -108,15 +132,14 @@ def _describe(series: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
 def _daily_profile(days: np.ndarray) -> np.ndarray:
     """Return the mean (L,) of ``days`` (D, L), flattened as far as noise explains its shape."""
     profile = _mean_day(days)
-    level = mean(known_or_zero(profile))
+    level = known_mean(profile)
     scatter = np.empty(len(days))
     residuals = np.empty(HOURS)
     for day in range(len(days)):
         for hour in range(HOURS):
             residuals[hour] = days[day, hour] - profile[hour]
         scatter[day] = variance(residuals)  # NaN for an incomplete day
-    scatter = known_or_zero(scatter)
-    noise = mean(scatter) / max(len(scatter) - 1, 1)
+    noise = known_mean(scatter) / max(len(known(scatter)) - 1, 1)
     for hour in range(HOURS):
         if np.isnan(profile[hour]):
             profile[hour] = level
@@ -130,11 +153,11 @@ def _daily_profile(days: np.ndarray) -> np.ndarray:
 def _mean_day(days: np.ndarray) -> np.ndarray:
     """Return the mean (L,) of the known values of each hour, or NaN."""
     means = np.zeros(HOURS)
+    counts = np.zeros(HOURS)
+    for day in range(len(days)):
+        for hour in range(HOURS):
+            means[hour] += nan_to_zero(days[day, hour])
+            counts[hour] += not np.isnan(days[day, hour])
     for hour in range(HOURS):
-        count = 0
-        for day in range(len(days)):
-            if not np.isnan(days[day, hour]):
-                means[hour] += days[day, hour]
-                count += 1
-        means[hour] /= count
+        means[hour] /= counts[hour]
     return means

@@ -22,9 +22,9 @@ from camac_dra.models.forecasting.arrivals import ERROR_GROWTH, arrival_moments
 from camac_dra.models.forecasting.hedging import BUSIEST, DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, forecast_hours, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
-from camac_dra.models.forecasting.vectors import clip
 from camac_dra.utils.compilation import compiled, dense
 from camac_dra.utils.errors import ModelError
+from camac_dra.utils.vectors import are_equal, clip, column
 
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _ANNOUNCED = _FORECAST + len(ERROR_GROWTH)
@@ -40,6 +40,15 @@ class _Outlook(NamedTuple):
     announcements: np.ndarray  # (m, 52)
     hours: np.ndarray  # (H,) the `forecast_hours`
     edges: np.ndarray  # (T + 1,) the `Horizon.edges`
+
+
+class _Plan(NamedTuple):
+    """The parts of a pool's planning problem that do not depend on the price."""
+
+    due: np.ndarray  # (T + 1,) the backlog that is due now, and by the end of each period
+    demand: np.ndarray  # (S, T, T) the coming deferrable work by interval
+    free: np.ndarray  # (S, T) the capacity for it
+    at_risk: float  # the work that must run now to keep its deadline
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
@@ -58,26 +67,35 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
     horizon = view.series.horizon
     hours = forecast_hours(horizon)
     periods = _periods_by_premium(len(horizon.edges))
-    costs = _expected_costs(view, prices)
     envs, agents, resources, _ = view.due.shape
     bids = np.empty((envs, agents, len(PRICES), resources), np.float32)
+    parts = (view.scalars, view.due, view.pool_due, prices.change, prices.error, prices.spread, announcements)
     for env, resource in product(range(envs), range(resources)):
-        scalars, due, pool_due, cost, heard = (
-            dense(part[env, :, resource])
-            for part in (view.scalars, view.due, view.pool_due, costs, announcements)
+        scalars, due, pool_due, change, error, spread, heard = (
+            dense(part[env, :, resource]) for part in parts
         )
-        amounts = _pool_amounts(scalars, pool_due, cost, _Outlook(heard, hours, horizon.edges))
+        costs = _expected_costs(scalars, change, error, spread[0, 0], horizon.middles)
+        amounts = _pool_amounts(scalars, pool_due, costs, _Outlook(heard, hours, horizon.edges))
         bids[env, ..., resource] = _bid_by_urgency(scalars, due, pool_due, amounts, periods)
     return bids
 
 
-def _expected_costs(view: ForecastView, prices: PriceForecast) -> np.ndarray:
-    """Return a unit's extra cost in each period over now, and its error: (B, n, R, 2, T), in spreads."""
-    holding_cost = view.scalars[..., Scalar.HOLDING_COST, None] * view.series.horizon.middles
-    spread = prices.spread + 1e-100
-    costs = np.empty((*holding_cost.shape[:-1], 2, holding_cost.shape[-1]))
-    costs[..., 0, :] = (prices.change + holding_cost) / spread
-    costs[..., 1, :] = prices.error / spread
+@compiled
+def _expected_costs(
+    scalars: np.ndarray, change: np.ndarray, error: np.ndarray, spread: float, steps: np.ndarray
+) -> np.ndarray:
+    """Return a unit's extra cost after each of ``steps`` (T,) over now, and its error: (n, 2, T), in spreads.
+
+    The price's ``change`` and ``error`` are (n or 1, T).
+    """
+    spread += 1e-100
+    costs = np.empty((len(scalars), 2, len(steps)))
+    for agent in range(len(scalars)):
+        row = agent % len(change)
+        for period, step in enumerate(steps):
+            holding_cost = scalars[agent, Scalar.HOLDING_COST.value] * step
+            costs[agent, 0, period] = (change[row, period] + holding_cost) / spread
+            costs[agent, 1, period] = error[row, period] / spread
     return costs
 
 
@@ -88,22 +106,42 @@ def _periods_by_premium(count: int) -> np.ndarray:
     return np.rint(count ** (urgency / _SLACK_LEVELS)).astype(int).clip(urgency, count - 1)
 
 
+@compiled
 def _pool_amounts(
     scalars: np.ndarray, pool_due: np.ndarray, costs: np.ndarray, outlook: _Outlook
 ) -> np.ndarray:
     """Return the work (n,) that each agent's pool should run now, by that agent's ``costs`` (n, 2, T)."""
-    amounts = pool_due[:, 0].copy()  # agents that cannot wait need no plan
-    headroom = _common_headroom(scalars[0, Scalar.COMMON_CAPACITY], outlook)
-    can_wait = scalars[:, Scalar.PATIENCE] > 1
-    pools = scalars[:, Scalar.POOL]
-    for pool in set(pools[can_wait].tolist()):
-        (members,) = (can_wait & (pools == pool)).nonzero()
-        own = outlook._replace(announcements=outlook.announcements[outlook.announcements[:, _POOL] == pool])
-        cost = costs[members]
-        if (cost == cost[0]).all():  # one plan serves all members
-            cost = cost[:1]
-        amounts[members] = _plan_pool(scalars[members[0]], pool_due[members[0]], cost, headroom, own)
+    amounts = column(pool_due, 0)  # agents that cannot wait need no plan
+    headroom = _common_headroom(scalars[0, Scalar.COMMON_CAPACITY.value], outlook)
+    unplanned = np.empty(len(scalars))  # the pool of each agent that still needs a plan, or NaN
+    for agent in range(len(scalars)):
+        can_wait = scalars[agent, Scalar.PATIENCE.value] > 1
+        unplanned[agent] = scalars[agent, Scalar.POOL.value] if can_wait else np.nan
+    for agent, pool in enumerate(unplanned):
+        if np.isnan(pool):
+            continue
+        own = _Outlook(_announcements_in(pool, outlook.announcements), outlook.hours, outlook.edges)
+        plan = _prepare_plan(scalars[agent], pool_due[agent], headroom, own)
+        previous = -1
+        for member in range(agent, len(scalars)):
+            if unplanned[member] == pool:
+                is_repeated = previous >= 0 and are_equal(costs[member].ravel(), costs[previous].ravel())
+                amounts[member] = amounts[previous] if is_repeated else _amount_at(costs[member], plan)
+                unplanned[member] = np.nan
+                previous = member
     return amounts
+
+
+@compiled
+def _announcements_in(pool: float, announcements: np.ndarray) -> np.ndarray:
+    selected = np.empty(announcements.shape)
+    count = 0
+    for announcement in announcements:
+        if announcement[_POOL] == pool:
+            for index in range(len(announcement)):
+                selected[count, index] = announcement[index]
+            count += 1
+    return selected[:count]
 
 
 @compiled
@@ -130,13 +168,8 @@ def _loads(announcements: np.ndarray) -> tuple[float, float]:
 
 
 @compiled
-def _plan_pool(
-    scalars: np.ndarray, due: np.ndarray, costs: np.ndarray, headroom: np.ndarray, outlook: _Outlook
-) -> np.ndarray:
-    """Return the work (n,) that a pool should run now, for each of ``costs`` (n, 2, T) or for its deadlines.
-
-    ``scalars`` are those of any member, and ``outlook`` has only the pool's own announcements.
-    """
+def _prepare_plan(scalars: np.ndarray, due: np.ndarray, headroom: np.ndarray, outlook: _Outlook) -> _Plan:
+    """Describe a pool, given any member's ``scalars``, and an ``outlook`` of only its own announcements."""
     edges = outlook.edges
     demand, patience = _deferrable_demand(outlook)
     # Whatever the prices, the backlog must meet its deadlines and leave the reserve unused.
@@ -145,16 +178,17 @@ def _plan_pool(
         end += 1
     dependable = _free_capacity(scalars, headroom, outlook, RESERVE)[BUSIEST]
     at_risk = work_to_run_now(due, demand[BUSIEST], dependable[:end])
-    free = _free_capacity(scalars, headroom, outlook, 0.0)
-    amounts = np.empty(len(costs))
-    cost = np.empty(free.shape)
-    for member in range(len(costs)):
-        expected, error = costs[member, 0], costs[member, 1]
-        for scenario in range(_SCENARIOS):
-            for period in range(len(expected)):
-                cost[scenario, period] = expected[period] + PRICE_SCENARIOS[scenario] * error[period]
-        amounts[member] = max(hedged_amount(due, demand, free, cost), at_risk)
-    return amounts
+    return _Plan(due, demand, _free_capacity(scalars, headroom, outlook, 0.0), at_risk)
+
+
+@compiled
+def _amount_at(costs: np.ndarray, plan: _Plan) -> float:
+    """Return the work that a pool should run now, given one agent's expected ``costs`` (2, T)."""
+    cost = np.empty(plan.free.shape)
+    for scenario in range(_SCENARIOS):
+        for period in range(cost.shape[1]):
+            cost[scenario, period] = costs[0, period] + PRICE_SCENARIOS[scenario] * costs[1, period]
+    return max(hedged_amount(plan.due, plan.demand, plan.free, cost), plan.at_risk)
 
 
 @compiled

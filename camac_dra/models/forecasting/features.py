@@ -11,21 +11,26 @@ from typing import NamedTuple
 import numpy as np
 from numpy.lib.stride_tricks import sliding_window_view
 
-from camac_dra.environment.observations.timeline import HOURS, known_median
-from camac_dra.models.forecasting.vectors import (
+from camac_dra.environment.observations.timeline import HOURS
+from camac_dra.utils.compilation import compiled, dense, inlined
+from camac_dra.utils.vectors import (
     clip,
     column,
+    column_medians,
     difference,
     dot,
+    extremes,
+    known,
     matmul,
     mean,
     mean_distance,
     median,
+    nan_to_zero,
     row_means,
     running_sums,
+    select,
     variance,
 )
-from camac_dra.utils.compilation import compiled, dense
 
 LEADS = np.arange(1.0, HOURS + 1.0)
 LOOKBACK = 15 * HOURS  # two weeks, and the day before them
@@ -34,7 +39,7 @@ NUM_FEATURES = 41
 
 _WEEK = 7 * HOURS
 _MIN_HISTORY = 3 * HOURS
-_SPIKE_RANKS = [1, _WEEK - 4]  # the 1 % and 98 % quantiles of a week
+_SPIKE_RANKS = (1, _WEEK - 4)  # the 1 % and 98 % quantiles of a week
 _SPIKE_MARGIN = 0.25  # of the range between them; a trend may set a new record without being a spike
 _ABSURD = 50.0  # interdecile ranges beyond the deciles
 _MAX_FEATURE = 12.0  # in spreads
@@ -68,12 +73,7 @@ class Features:
     @classmethod
     def of(cls, windows: np.ndarray) -> Features:
         """Describe the last `LOOKBACK` hours of ``windows`` (M, hours), in which NaN marks a gap."""
-        days = dense(_fill_gaps(windows[:, -LOOKBACK:].reshape(len(windows), LOOKBACK // HOURS, HOURS)))
-        last_week = np.sort(days[:, -7:].reshape(-1, _WEEK), axis=1)
-        values, level, spread = _describe(days, dense(last_week[:, _SPIKE_RANKS]))
-        return cls(
-            values.clip(-_MAX_FEATURE, _MAX_FEATURE).astype(np.float32), level[:, None], spread[:, None]
-        )
+        return cls(*_describe(_as_days(windows[:, -LOOKBACK:], LOOKBACK)))
 
     def targets(self, outcomes: np.ndarray) -> np.ndarray:
         """Return ``outcomes`` (M, L) in spreads from the level, with spikes clipped; NaN without a spread."""
@@ -87,28 +87,11 @@ def without_absurd(history: np.ndarray) -> np.ndarray:
     Clipping copes with only a few of them a week. A lasting change of level soon moves the deciles.
     A peak or dip that recurs at the same hour on most days is kept. ``history`` consists of whole days.
     """
-    count = (~np.isnan(history)).sum(axis=1, keepdims=True)
-    tenth = (count + 7) // 10  # at least one of three values
-    ordered = np.sort(history, axis=1)
-    rows = np.arange(len(history))[:, None]
-    low, high = ordered[rows, tenth], ordered[rows, count - 1 - tenth]
-    distance = np.maximum(low - history, history - high)
-    is_absurd = (distance > _ABSURD * (high - low)) & (high > low)
-    if not is_absurd.any():
-        return history
-    days = np.where(np.isnan(history), low, history).reshape(len(history), -1, HOURS)
-    daily_range = np.ptp(known_median(days, axis=1), axis=2)
-    return np.where(is_absurd & (distance > 2.0 * daily_range), np.nan, history)
+    return _without_absurd(_as_days(history, history.shape[1])).reshape(history.shape)
 
 
-def _fill_gaps(days: np.ndarray) -> np.ndarray:
-    """Replace NaN in ``days`` (M, D, 24) by the median of that hour, or else of all hours, or else by 0."""
-    gaps = np.isnan(days)
-    if not gaps.any():
-        return days
-    profile = known_median(days, axis=1)
-    profile = np.where(np.isnan(profile), np.nan_to_num(known_median(profile, axis=2)), profile)
-    return np.where(gaps, profile, days)
+def _as_days(series: np.ndarray, hours: int) -> np.ndarray:
+    return dense(series).reshape(len(series), hours // HOURS, HOURS)
 
 
 def last_day_of_examples(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -118,19 +101,75 @@ def last_day_of_examples(history: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """
     stretches = sliding_window_view(history, LOOKBACK + HOURS, axis=-1)[..., -HOURS:, :]
     windows, outcomes = np.split(stretches, [LOOKBACK], axis=-1)
-    known = ~np.isnan(windows)
-    is_usable = known[..., -1:] & (known.sum(axis=-1, keepdims=True) >= _MIN_HISTORY)
+    is_known = ~np.isnan(windows)
+    is_usable = is_known[..., -1:] & (is_known.sum(axis=-1, keepdims=True) >= _MIN_HISTORY)
     return windows, np.where(is_usable, outcomes, np.nan)
 
 
 @compiled
-def _describe(windows: np.ndarray, ranges: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
-    """Return the fields of `Features` for ``windows`` (M, D, 24) with usual ``ranges`` (M, 2) of values."""
-    values = np.empty((len(windows), HOURS, NUM_FEATURES))
-    levels = np.empty(len(windows))
-    spreads = np.empty(len(windows))
+def _without_absurd(series: np.ndarray) -> np.ndarray:
+    result = series.copy()
+    for index in range(len(result)):
+        hours = result[index].ravel()
+        low, high = _deciles(known(hours))
+        if not high > low:
+            continue
+        limit = _ABSURD * (high - low)
+        lowest, highest = extremes(hours)
+        if max(low - lowest, highest - high) > limit:
+            limit = max(limit, 2.0 * _daily_range(result[index], low))
+        for hour, value in enumerate(hours):
+            if max(low - value, value - high) > limit:
+                hours[hour] = np.nan
+    return result
+
+
+@compiled
+def _deciles(values: np.ndarray) -> tuple[float, float]:
+    """Return the first and the last decile, or NaN for fewer than three values."""
+    if len(values) < 3:
+        return np.nan, np.nan
+    tenth = (len(values) + 7) // 10
+    return select(values, tenth), select(values, len(values) - 1 - tenth)
+
+
+@compiled
+def _daily_range(days: np.ndarray, default: float) -> float:
+    """Return the range of the median of ``days`` (D, 24), whose gaps count as ``default``."""
+    filled = days.copy()
+    for hour in range(HOURS):
+        _fill_hour(filled, hour, default)
+    lowest, highest = extremes(column_medians(filled))
+    return highest - lowest
+
+
+@compiled
+def _without_gaps(days: np.ndarray) -> np.ndarray:
+    """Replace NaN in ``days`` (D, 24) by the median of that hour, or else of all hours, or else by 0."""
+    filled = days.copy()
+    if np.isnan(mean(filled.ravel())):
+        profile = column_medians(days)
+        default = nan_to_zero(median(profile))
+        for hour in range(HOURS):
+            _fill_hour(filled, hour, default if np.isnan(profile[hour]) else profile[hour])
+    return filled
+
+
+@inlined
+def _fill_hour(days: np.ndarray, hour: int, value: float) -> None:
+    for day in range(len(days)):
+        if np.isnan(days[day, hour]):
+            days[day, hour] = value
+
+
+@compiled
+def _describe(windows: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the fields of `Features` for ``windows`` (M, D, 24)."""
+    values = np.empty((len(windows), HOURS, NUM_FEATURES), np.float32)
+    levels = np.empty((len(windows), 1))
+    spreads = np.empty((len(windows), 1))
     for index in range(len(windows)):
-        days, levels[index], spreads[index] = _normalise(windows[index], ranges[index, 0], ranges[index, 1])
+        days, levels[index, 0], spreads[index, 0] = _normalise(_without_gaps(windows[index]))
         patterns = _find_patterns(days)
         _write_predictors(patterns, values[index])
         _write_context(patterns, values[index])
@@ -138,8 +177,10 @@ def _describe(windows: np.ndarray, ranges: np.ndarray) -> tuple[np.ndarray, np.n
 
 
 @compiled
-def _normalise(window: np.ndarray, low: float, high: float) -> tuple[np.ndarray, float, float]:
+def _normalise(window: np.ndarray) -> tuple[np.ndarray, float, float]:
     """Return days (D, 24) without spikes, in spreads from the last value, with that level and the spread."""
+    last_week = window.ravel()[-_WEEK:].copy()
+    low, high = select(last_week, _SPIKE_RANKS[0]), select(last_week, _SPIKE_RANKS[1])
     margin = _SPIKE_MARGIN * (high - low)
     days = np.empty(window.shape)
     spreads = np.empty(len(days))
@@ -247,7 +288,7 @@ def _write_predictors(patterns: _Patterns, values: np.ndarray) -> None:
             median(column(days, lead)[-7:]),
         )
         for index in range(len(predictors)):
-            values[lead, index] = predictors[index]
+            values[lead, index] = clip(predictors[index], -_MAX_FEATURE, _MAX_FEATURE)
 
 
 @compiled
@@ -257,12 +298,9 @@ def _write_context(patterns: _Patterns, values: np.ndarray) -> None:
     covariances = _noise_covariances(patterns.rescaled)
     noise = covariances[0] + 1e-6
     variability = np.empty(HOURS)
-    lowest, highest = np.inf, -np.inf  # of the last week
     for hour in range(HOURS):
         variability[hour] = _spread(difference(column(days, hour), levels))
-        for day in range(len(days) - 7, len(days)):
-            lowest = min(lowest, days[day, hour])
-            highest = max(highest, days[day, hour])
+    lowest, highest = extremes(days.ravel()[-_WEEK:])
     steps = difference(levels[1:], levels[:-1])
     overall = (
         np.sqrt(variance(surprises[_LAST])),
@@ -289,7 +327,7 @@ def _write_context(patterns: _Patterns, values: np.ndarray) -> None:
             hours / HOURS,
         )
         for index in range(len(context)):
-            values[lead, NUM_PREDICTORS + index] = context[index]
+            values[lead, NUM_PREDICTORS + index] = clip(context[index], -_MAX_FEATURE, _MAX_FEATURE)
 
 
 @compiled

@@ -80,7 +80,7 @@ class Forecaster(nn.Module):
     def forward(self, features: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the forecast and its expected absolute error, (n, M, L) each, for features (n, M, L, F)."""
         mean, error = self._network(features)
-        return (mean + self.regression(features[..., :NUM_PREDICTORS])) / 2.0, error
+        return mean.lerp(self.regression(features[..., :NUM_PREDICTORS]), 0.5), error
 
     def loss(self, features: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return each network's Huber loss (n,), to which NaN targets (n, M, L) contribute nothing."""

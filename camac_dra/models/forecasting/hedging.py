@@ -13,8 +13,8 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.models.forecasting.pool import work_to_run_now
-from camac_dra.models.forecasting.vectors import clip
 from camac_dra.utils.compilation import compiled, inlined
+from camac_dra.utils.vectors import clip
 
 # Equally likely quantiles of a standard normal, paired so that price and demand are nearly uncorrelated.
 DEMAND_SCENARIOS = np.array([-1.28, -0.52, 0.0, 0.52, 1.28])

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 from torch import nn
 
-from camac_dra.environment.observations.forecast import ForecastView, Scalar, observation_size
-from camac_dra.environment.observations.timeline import HOURS, Series
+from camac_dra.environment.observations.forecast import ForecastView, Scalar, encode_series, observation_size
+from camac_dra.environment.observations.timeline import HOURS, Series, read_ring
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
 from camac_dra.models.forecasting.forecaster import Forecaster
@@ -76,8 +76,11 @@ class ForecastNetwork(nn.Module):
 @cache
 def compile_loops() -> None:
     """Compile the loops, or load them from disk, so that no decision's deadline has to cover that."""
-    observations = np.zeros((1, 1, observation_size(1)), np.float32)
+    observations = np.ones((1, 1, observation_size(1)), np.float32)
     observations[..., [Scalar.DAY, Scalar.HORIZON, Scalar.PATIENCE]] = HOURS
     view = ForecastView.of(observations, 1)
+    read_ring(view.series.price, 0, np.arange(1))
+    encode_series(view.series, np.ones(1))
+    ArrivalForecaster().update(view.series.arrivals)
     announcements = announcements_of(view, ArrivalForecaster()(view.series.arrivals))
     make_bids(view, forecast_prices(view.series, Forecaster()), announcements)

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.timeline import HOURS, Horizon, Series, known_median
+from camac_dra.environment.observations.timeline import HOURS, Horizon, Series
 from camac_dra.models.forecasting.features import (
     LEADS,
     LOOKBACK,
@@ -25,6 +25,7 @@ from camac_dra.models.forecasting.features import (
 )
 from camac_dra.models.forecasting.forecaster import Forecaster
 from camac_dra.utils.compilation import compiled, dense, inlined
+from camac_dra.utils.vectors import column_medians
 
 _ERROR_QUANTILES = (0.01, 0.99)  # beyond which an error is a spike
 _TREND_DECAY = 0.9**LEADS  # by hour of the second day
@@ -46,22 +47,25 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     """Return the published prices, corrected by their expected error, and a forecast for other periods."""
     horizon = series.horizon
     history, errors, published = (
-        values.reshape(-1, values.shape[-1]) for values in (series.price, series.error, series.published)
+        dense(values).reshape(-1, values.shape[-1])
+        for values in (series.price, series.error, series.published)
     )
-    hours = horizon.middles[None] * HOURS / horizon.day  # (1, T)
+    hours = horizon.middles * HOURS / horizon.day  # (T,)
     windows, hours_published = _extend_history(history, published, horizon)
     features = Features.of(without_absurd(windows))
-    mean, error = _forecast_at(forecaster, features, np.maximum(hours - hours_published, 0.0))
-    is_published = ~np.isnan(published)
-    mean = np.where(is_published, published, mean)
-    error = np.where(is_published, 0.0, error)
+    with torch.inference_mode():
+        hourly = [dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None]))]
+    mean, error = _forecast_periods(
+        *hourly, features.level, features.spread, hours - hours_published, published
+    )
     if (np.abs(errors) > 0.0).any():
+        is_published = ~np.isnan(published)
         correction, correction_error = _forecast_error(without_absurd(errors), hours)
         mean = mean + correction * (is_published | (hours_published > 0))
         error = np.where(is_published, correction_error, error)
-    is_priced = ~np.isnan(history[:, -1:])
-    parts = (np.where(is_priced, mean - history[:, -1:], 0.0), error * is_priced, features.spread[None])
+    _subtract_current(mean, error, history)
     shape = series.price.shape[:2]
+    parts = (mean, error, features.spread[None])
     return PriceForecast(*(part.reshape(len(part), *shape, -1).swapaxes(0, 1) for part in parts))
 
 
@@ -82,7 +86,7 @@ def _forecast_error(errors: np.ndarray, hours: np.ndarray) -> tuple[np.ndarray, 
 
     The model is an AR(1) process around the median of the hourly ``errors`` (M, W).
     """
-    bias = np.nan_to_num(known_median(errors, axis=1))
+    bias = np.nan_to_num(column_medians(dense(errors.T)))[:, None]
     deviations = np.nan_to_num(errors - bias)
     deviations = deviations.clip(*np.quantile(deviations, _ERROR_QUANTILES, axis=1, keepdims=True))
     covariance = (deviations[:, 1:] * deviations[:, :-1]).sum(axis=1, keepdims=True)
@@ -105,31 +109,54 @@ def _extend_history(
     return extended[np.arange(len(last))[:, None], last + np.arange(LOOKBACK)], last
 
 
-@torch.inference_mode()
-def _forecast_at(forecaster: Forecaster, features: Features, hours: np.ndarray) -> tuple[np.ndarray, ...]:
-    """Return the forecast and its expected error, (n, M, T) each, at the lead times ``hours`` (M, T).
+@compiled
+def _forecast_periods(
+    means: np.ndarray,
+    errors: np.ndarray,
+    level: np.ndarray,
+    spread: np.ndarray,
+    leads: np.ndarray,
+    published: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return each period's published price, or else its forecast with the risk premium, and the error.
 
-    The forecast includes the risk premium.
+    The results are (n, M, T). The hourly ``means`` and ``errors`` (n, M, L) are on the scale of `Features`,
+    and ``leads`` (M, T) are the periods' lead times in hours.
     """
-    means, errors = (dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None])))
-    mean, error = features.spread * _interpolate(means, errors, dense(hours))
-    return features.level + mean + _RISK_PREMIUM * error, error
+    expected = np.empty((len(means), *published.shape))
+    expected_errors = np.empty(expected.shape)
+    for member in range(len(means)):
+        for row in range(len(published)):
+            for period, price in enumerate(published[row]):
+                error = 0.0
+                if np.isnan(price):
+                    mean, error = _at_lead(means[member, row], errors[member, row], leads[row, period])
+                    error *= spread[row, 0]
+                    price = level[row, 0] + spread[row, 0] * mean + _RISK_PREMIUM * error
+                expected[member, row, period] = price
+                expected_errors[member, row, period] = error
+    return expected, expected_errors
 
 
 @compiled
-def _interpolate(means: np.ndarray, errors: np.ndarray, hours: np.ndarray) -> np.ndarray:
-    """Return hourly forecasts and their errors, (n, M, L) each, at the lead times ``hours``: (2, n, M, T)."""
-    result = np.empty((2, len(means), *hours.shape))
-    for member in range(len(means)):
-        for row in range(len(hours)):
-            mean, error = means[member, row], errors[member, row]
-            for period, lead in enumerate(hours[row]):
-                hour = int(lead)
-                before, after = _at_hour(mean, error, hour), _at_hour(mean, error, hour + 1)
-                for part in range(2):
-                    slope = after[part] - before[part]
-                    result[part, member, row, period] = before[part] + (lead - hour) * slope
-    return result
+def _subtract_current(prices: np.ndarray, errors: np.ndarray, history: np.ndarray) -> None:
+    """Turn ``prices`` (n, M, T) into changes. Without a current price, changes and errors become 0."""
+    for member in range(len(prices)):
+        for row in range(len(history)):
+            for period in range(prices.shape[2]):
+                prices[member, row, period] -= history[row, -1]
+                if np.isnan(history[row, -1]):
+                    prices[member, row, period] = errors[member, row, period] = 0.0
+
+
+@inlined
+def _at_lead(mean: np.ndarray, error: np.ndarray, lead: float) -> tuple[float, float]:
+    """Interpolate an hourly forecast (L,) and its error."""
+    lead = max(lead, 0.0)
+    hour = int(lead)
+    before, after = _at_hour(mean, error, hour), _at_hour(mean, error, hour + 1)
+    part = lead - hour
+    return before[0] + part * (after[0] - before[0]), before[1] + part * (after[1] - before[1])
 
 
 @inlined

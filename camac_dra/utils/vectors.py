@@ -1,4 +1,4 @@
-"""Arithmetic on short, non-empty vectors for compiled functions. NumPy's own takes seconds to compile."""
+"""Arithmetic on non-empty vectors for compiled functions. NumPy's own takes seconds to compile."""
 
 from __future__ import annotations
 
@@ -13,6 +13,15 @@ def clip(value: float, low: float, high: float) -> float:
     if value < low:
         return low
     return high if value > high else value
+
+
+@inlined
+def are_equal(first: np.ndarray, second: np.ndarray) -> bool:
+    """Return whether two vectors of equal length have the same values."""
+    differences = 0
+    for index in range(len(first)):
+        differences += first[index] != second[index]
+    return differences == 0
 
 
 @inlined
@@ -44,6 +53,16 @@ def variance(values: np.ndarray) -> float:
 
 
 @inlined
+def extremes(values: np.ndarray) -> tuple[float, float]:
+    """Return the lowest and the highest of the values that are not NaN, or (inf, -inf) if there are none."""
+    lowest, highest = np.inf, -np.inf
+    for value in values:
+        lowest = value if value < lowest else lowest
+        highest = value if value > highest else highest
+    return lowest, highest
+
+
+@inlined
 def mean_distance(values: np.ndarray, centre: float) -> float:
     """Return the mean absolute distance from ``centre``."""
     total = 0.0
@@ -52,29 +71,63 @@ def mean_distance(values: np.ndarray, centre: float) -> float:
     return total / len(values)
 
 
-@compiled
-def median(values: np.ndarray) -> float:
-    """Return the median of a few values, by insertion sort."""
-    ordered = np.empty(len(values))
-    for count, value in enumerate(values):
-        place = count
-        while place > 0 and ordered[place - 1] > value:
-            ordered[place] = ordered[place - 1]
-            place -= 1
-        ordered[place] = value
-    return (ordered[(len(values) - 1) // 2] + ordered[len(values) // 2]) / 2.0
+@inlined
+def select(values: np.ndarray, rank: int) -> float:
+    """Return the value with index ``rank`` in ascending order, and reorder ``values`` (Hoare's FIND)."""
+    first, last = 0, len(values) - 1
+    while first < last:
+        pivot = values[rank]
+        left, right = first, last
+        while left <= right:
+            while values[left] < pivot:
+                left += 1
+            while values[right] > pivot:
+                right -= 1
+            if left <= right:
+                values[left], values[right] = values[right], values[left]
+                left, right = left + 1, right - 1
+        if right < rank:
+            first = left
+        if rank < left:
+            last = right
+    return values[rank]
 
 
 @compiled
-def known_or_zero(values: np.ndarray) -> np.ndarray:
-    """Return the values that are not NaN, or a single 0 if there are none."""
-    result = np.zeros(len(values))
+def known(values: np.ndarray) -> np.ndarray:
+    """Return a copy of the values that are not NaN, which may be empty."""
+    result = np.empty(len(values))
     count = 0
     for value in values:
-        if not np.isnan(value):
-            result[count] = value
-            count += 1
-    return result[: max(count, 1)]
+        result[count] = value
+        count += not np.isnan(value)
+    return result[:count]
+
+
+@inlined
+def known_mean(values: np.ndarray) -> float:
+    """Return the mean of the values that are not NaN, or 0 if there are none."""
+    total = 0.0
+    count = 0
+    for value in values:
+        total += nan_to_zero(value)
+        count += not np.isnan(value)
+    return total / max(count, 1)
+
+
+@inlined
+def nan_to_zero(value: float) -> float:
+    """Return a number, or 0 in place of NaN."""
+    return 0.0 if np.isnan(value) else value
+
+
+@compiled
+def median(values: np.ndarray) -> float:
+    """Return the median of the values that are not NaN, or NaN if there are none."""
+    present = known(values)
+    if not len(present):
+        return np.nan
+    return (select(present, (len(present) - 1) // 2) + select(present, len(present) // 2)) / 2.0
 
 
 @compiled
@@ -101,6 +154,15 @@ def row_means(rows: np.ndarray) -> np.ndarray:
     result = np.empty(len(rows))
     for row in range(len(rows)):
         result[row] = mean(rows[row])
+    return result
+
+
+@compiled
+def column_medians(rows: np.ndarray) -> np.ndarray:
+    """Return the `median` of each column of a matrix."""
+    result = np.empty(rows.shape[1])
+    for index in range(len(result)):
+        result[index] = median(column(rows, index))
     return result
 
 
