@@ -46,7 +46,7 @@ ONLINE_LEARNING_CAVEAT = (
 )
 _DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
 _CHECKPOINTS_KEPT = 2  # so that a save never deletes a checkpoint that is being read
-_SAVE_SECONDS = 5.0  # minimum time between checkpoints
+_SAVE_SECONDS = 30.0  # minimum time between checkpoints; one takes a third of a second for 30 agents
 _log = logging.getLogger(__name__)
 
 
