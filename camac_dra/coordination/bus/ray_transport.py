@@ -16,10 +16,10 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
 
 from camac_dra.coordination.bus.client import BusClient
+from camac_dra.coordination.bus.local_socket import LocalSockets
 from camac_dra.coordination.bus.ray_connection import RayConnection
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.shard_actor import HELLO_REQUIRED
-from camac_dra.coordination.bus.shard_socket import ShardSockets
 from camac_dra.coordination.bus.wire import Latest, Slot
 from camac_dra.utils.errors import BusArgumentError
 
@@ -53,7 +53,7 @@ class RayTransport:
         self._closing = threading.Event()
         self._stopped = False
         self._events = [threading.Event() for _ in actors]
-        self._sockets = [ShardSockets(self._closing) for _ in actors]
+        self._sockets = [LocalSockets(self._closing) for _ in actors]
         self._threads: list[threading.Thread] = []
         self._connection = RayConnection(self._interrupt)
 
@@ -322,16 +322,16 @@ class RayTransport:
                 return {}
             return self._query(shards, lambda n: self._actors[n].exchange.remote(request(n)), seconds)
 
-        connections = {}
+        local = {}
         for index in indices:
             link = self.client.links[index]
-            if link.ready and (connection := self._sockets[index].send(link.incarnation, request(index))):
-                connections[index] = connection
-        replies = through_ray([index for index in indices if index not in connections])
-        for index, connection in connections.items():
-            if reply := self._sockets[index].receive(connection, deadline + REPLY_SECONDS):
+            if link.ready and (incoming := self._sockets[index].send(link.incarnation, request(index))):
+                local[index] = incoming
+        replies = through_ray([index for index in indices if index not in local])
+        for index, incoming in local.items():
+            if reply := self._sockets[index].receive(incoming, deadline + REPLY_SECONDS):
                 replies[index] = reply
-        return replies | through_ray([index for index in connections if index not in replies])
+        return replies | through_ray([index for index in local if index not in replies])
 
     def kill(self, index: int) -> None:
         """Kill an actor to simulate a crash."""

@@ -10,8 +10,8 @@ from typing import Any
 
 import ray
 
+from camac_dra.coordination.bus.local_socket import serve
 from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard
-from camac_dra.coordination.bus.shard_socket import serve
 from camac_dra.coordination.bus.wire import Download, Hello, Slot, Upload
 
 GRACE_SECONDS = 1.0  # time for clients to reconnect after an actor restarts

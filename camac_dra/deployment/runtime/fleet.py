@@ -5,15 +5,17 @@ from __future__ import annotations
 import contextlib
 import pickle
 import time
+import uuid
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import numpy as np
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
+from camac_dra.coordination.bus.local_socket import Incoming, LocalSockets, await_replies
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.background import LearningProgress
@@ -22,6 +24,7 @@ from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
+from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import FleetError
 
 _MIN_CONCURRENT_STARTS = 4  # lower bound on the limit of concurrent process starts
@@ -40,6 +43,25 @@ class _Process:
     called_at: float = 0.0  # when that call was made
     lost_at: float | None = None  # when the process was lost; None once its replacement is ready
     updating: bool = False  # whether its agents have an update with an uncollected result
+    socket_name: str = ""  # of the current actor
+    sockets: LocalSockets = field(default_factory=LocalSockets)
+
+    def request_decision(self, inputs: DecisionInputs) -> None:
+        """Begin a call through the actor's local socket, or else through Ray."""
+        request = dumps(inputs, portable=True)  # Ray passes bytes much faster than objects
+        self.call = self.sockets.send(self.socket_name, request) or self.actor.decide_pickled.remote(request)
+        self.called_at = time.monotonic()
+
+    def end_call(self) -> None:
+        """Forget the pending call, whether or not it has finished."""
+        if isinstance(self.call, Incoming):
+            self.sockets.release(self.call)
+        self.call = None
+
+    def disconnect(self) -> None:
+        """Forget the pending call, and close the connections to the actor."""
+        self.end_call()
+        self.sockets.close()
 
 
 class Fleet:
@@ -98,10 +120,10 @@ class Fleet:
             if specs:
                 self._start_all()
         except BaseException as error:
+            up = sum(process.actor is not None and process.call is None for process in self._processes)
             self.close()
             if not isinstance(error, RayError):
                 raise
-            up = sum(process.actor is not None and process.call is None for process in self._processes)
             raise FleetError(_format_startup_error(error, up, len(specs), start_timeout)) from error
 
     def _start_all(self) -> None:
@@ -182,9 +204,7 @@ class Fleet:
         )
         grace = 0.0 if inputs else max(0.0, end + 1.5 * seconds - time.monotonic())
         for index, process_inputs in inputs.items():
-            process = self._processes[index]
-            process.call = process.actor.decide_pickled.remote(dumps(process_inputs, portable=True))
-            process.called_at = time.monotonic()
+            self._processes[index].request_decision(process_inputs)
         deadline = time.monotonic() + seconds
         answers = self._collect(inputs, min(seconds, _PROBE_AFTER_SECONDS))
         silent = [
@@ -248,6 +268,7 @@ class Fleet:
         """Stop all actors."""
         self._placement.close()
         for process in self._processes:
+            process.disconnect()
             if process.actor is not None:
                 with contextlib.suppress(RayError):
                     ray.kill(process.actor)
@@ -265,7 +286,8 @@ class Fleet:
         if self._learning is not None:
             learned = self._learning.get_agent_state(np.array(spec.agents))
             spec = replace(spec, learning=self._learning.settings, learned=learned)
-        process.actor = placed.remote(spec, self._bus)
+        process.socket_name = uuid.uuid4().hex
+        process.actor = placed.remote(spec, self._bus, process.socket_name)
         process.updating = False
         process.call = process.actor.__ray_ready__.remote()
         process.called_at = time.monotonic()
@@ -277,11 +299,11 @@ class Fleet:
             process.lost_at = time.monotonic()
             self.deaths += 1
             self._say(f"Process {index + 1} on {self._placement.host(index)} is lost; replacing it")
+        process.disconnect()
         if is_head_reachable():
             ray.kill(process.actor)
             self._start(index)
         else:  # `supervise` tries again
-            process.call = None
             process.called_at = time.monotonic()
 
     def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
@@ -293,21 +315,20 @@ class Fleet:
         calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
         if not calls:
             return {}
-        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=seconds)
         answers = {}
-        for call, result in zip(ready, _fetch_results(ready), strict=True):
+        for call, result in _await_results(list(calls), seconds).items():
             index = calls[call]
             process = self._processes[index]
-            process.call = None
-            if isinstance(result, bytes):
-                answer = answers[index] = pickle.loads(result)
-                process.updating = answer.updating
-                self._store_progress(index, answer.progress)
+            process.end_call()
+            if isinstance(result, AgentAnswer):
+                answers[index] = result
+                process.updating = result.updating
+                self._store_progress(index, result.progress)
             elif isinstance(result, LearningProgress):
                 self._store_progress(index, result)
-            elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
-                count_problem(self.problems, _last_line(result.cause) or type(result.cause).__name__)
-            elif isinstance(result, RayError):
+            elif isinstance(result, str):  # the actor is alive, but the call raised
+                count_problem(self.problems, result)
+            elif isinstance(result, Exception):
                 if process.lost_at is None:
                     self._replace(index)
                 else:  # the replacement died during startup
@@ -324,6 +345,23 @@ class Fleet:
             self._learning.add(np.array(self._specs[index].agents), progress)
 
 
+def _await_results(calls: list[Any], seconds: float) -> dict[Any, Any]:
+    """Wait at most ``seconds``, and return the result of each finished call.
+
+    A call that raised gives the error's summary, and one whose actor has died gives an exception.
+    """
+    deadline = time.monotonic() + seconds
+    replies = [call for call in calls if isinstance(call, Incoming)]
+    await_replies(replies, deadline)
+    results = {reply: reply.data or ConnectionError() for reply in replies if reply.is_over}
+    if refs := [call for call in calls if not isinstance(call, Incoming)]:
+        ready, _ = ray.wait(refs, num_returns=len(refs), timeout=max(0.0, deadline - time.monotonic()))
+        results.update(zip(ready, _fetch_results(ready), strict=True))
+    return {
+        call: pickle.loads(value) if isinstance(value, bytes) else value for call, value in results.items()
+    }
+
+
 def _fetch_results(refs: list[Any]) -> list[Any]:
     """Return the value or the error of each ready Ray object reference.
 
@@ -338,6 +376,8 @@ def _fetch_results(refs: list[Any]) -> list[Any]:
 def _fetch_result(ref: Any) -> Any:
     try:
         return ray.get(ref)
+    except RayTaskError as error:
+        return in_short(error)
     except RayError as error:
         return error
 
