@@ -41,7 +41,7 @@ class ArrivalForecaster(torch.nn.Module):
     def forward(self, history: np.ndarray) -> np.ndarray:
         """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
         days = dense(history).reshape(*history.shape[:-1], -1, HOURS)
-        return _forecast(days, dense(self.regression.coefficients.numpy(), np.float32))
+        return _forecast(days, dense(self.regression.coefficients.numpy()))
 
     def update(self, history: np.ndarray) -> None:
         """Learn from the latest day of ``history`` (B, n, R, W)."""

@@ -24,7 +24,7 @@ from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, fore
 from camac_dra.models.forecasting.prices import PriceForecast
 from camac_dra.utils.compilation import compiled, dense
 from camac_dra.utils.errors import ModelError
-from camac_dra.utils.vectors import are_equal, clip, column
+from camac_dra.utils.vectors import are_equal, clip
 
 _POOL, _PATIENCE, _LOAD, _VARIANCE, _FORECAST = range(5)  # in an announcement; the forecast fills the rest
 _ANNOUNCED = _FORECAST + len(ERROR_GROWTH)
@@ -111,10 +111,11 @@ def _pool_amounts(
     scalars: np.ndarray, pool_due: np.ndarray, costs: np.ndarray, outlook: _Outlook
 ) -> np.ndarray:
     """Return the work (n,) that each agent's pool should run now, by that agent's ``costs`` (n, 2, T)."""
-    amounts = column(pool_due, 0)  # agents that cannot wait need no plan
+    amounts = np.empty(len(scalars))
     headroom = _common_headroom(scalars[0, Scalar.COMMON_CAPACITY.value], outlook)
     unplanned = np.empty(len(scalars))  # the pool of each agent that still needs a plan, or NaN
     for agent in range(len(scalars)):
+        amounts[agent] = pool_due[agent, 0]  # agents that cannot wait need no plan
         can_wait = scalars[agent, Scalar.PATIENCE.value] > 1
         unplanned[agent] = scalars[agent, Scalar.POOL.value] if can_wait else np.nan
     for agent, pool in enumerate(unplanned):

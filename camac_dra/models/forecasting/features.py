@@ -39,7 +39,7 @@ NUM_FEATURES = 41
 
 _WEEK = 7 * HOURS
 _MIN_HISTORY = 3 * HOURS
-_SPIKE_RANKS = (1, _WEEK - 4)  # the 1 % and 98 % quantiles of a week
+_SPIKE_RANKS = np.array([1, _WEEK - 4])  # the 1 % and 98 % quantiles of a week
 _SPIKE_MARGIN = 0.25  # of the range between them; a trend may set a new record without being a spike
 _ABSURD = 50.0  # interdecile ranges beyond the deciles
 _MAX_FEATURE = 12.0  # in spreads
