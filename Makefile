@@ -53,7 +53,7 @@ $(libraries): requirements.txt setup.py $(installed_torch)
 	@$(pip) --no-deps --no-build-isolation --editable .
 	@touch $@
 
-$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting))
+$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting environment/observations utils))
 	@$(bin)/python -m camac_dra.holding.precompile
 	@touch $@
 

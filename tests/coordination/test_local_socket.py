@@ -15,7 +15,13 @@ from contextlib import closing
 import pytest
 
 from camac_dra.coordination.bus import local_socket
-from camac_dra.coordination.bus.local_socket import Incoming, LocalSockets, await_replies, serve, serve_in_thread
+from camac_dra.coordination.bus.local_socket import (
+    Incoming,
+    LocalSockets,
+    await_replies,
+    serve,
+    serve_in_thread,
+)
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract sockets")
 DEADLINE = 60.0

@@ -1,13 +1,16 @@
 """The compiled loops of a forecast and its bids."""
 
 import pickle
+from dataclasses import replace
 from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
+from camac_dra.environment.observations import forecast_table, timeline
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.forecasting import arrivals, bids, features, network, prices
+from camac_dra.models.stacking import stack_networks
 from camac_dra.utils.compilation import CompiledFunction
 from camac_dra.utils.errors import ModelError
 from tests.forecasting import forecast_problem, held_out_env, new_agents
@@ -35,12 +38,41 @@ def test_the_moments_of_arrivals_leave_out_gaps():
     np.testing.assert_allclose(arrivals.arrival_moments(history), expected)
 
 
+def test_a_short_history_of_arrivals_is_refused():
+    with pytest.raises(ModelError, match="360 hours, got 48"):
+        arrivals.ArrivalForecaster()(np.ones((1, 1, 1, 48)))
+
+
+def test_each_agent_forecasts_with_its_own_regression():
+    history = np.random.default_rng(0).random((2, 3, 2, 17 * 24))
+    forecasters = [arrivals.ArrivalForecaster() for _ in range(3)]
+    for agent, forecaster in enumerate(forecasters):
+        forecaster.regression.coefficients += 0.1 * agent
+    alone = [forecaster(history[:, [agent]]) for agent, forecaster in enumerate(forecasters)]
+    np.testing.assert_array_equal(stack_networks(forecasters)(history), np.concatenate(alone, axis=1))
+
+
+def test_each_agent_bids_by_its_own_pool_and_its_own_prices(tmp_path):
+    agents = network.ForecastNetwork(1)
+    observed = held_out_env(forecast_problem(tmp_path)).observations[:, [2] * 6]
+    observed[0, :, forecast_table.Scalar.POOL] = [0, 1, 0, 1, 0, 0]
+    view = agents.view(observed)
+    view.scalars[0, :, 0, forecast_table.Scalar.POOL_CAPACITY] = [99, 0, 99, 0, 99, 99]
+    view.scalars[..., forecast_table.Scalar.COMMON_CAPACITY] = 1e9
+    forecast = agents.prices(view.series)
+    change = np.reshape([-1, -1, -1, -1, 1, -1], (1, 6, 1, 1)) * np.ones_like(forecast.change)
+    forecast = replace(forecast, change=change, error=0.0 * change)
+    shares = bids.make_bids(view, forecast, agents.announce(view))[0, :, 0, 0]
+    assert shares.tolist() == [0, 1, 0, 1, 1, 0]  # work waits for a lower price, if its pool has room then
+
+
 @pytest.mark.parametrize(("published", "num_envs"), [(None, 1), ("13:00", 3)])
 def test_no_decision_or_update_has_to_compile(tmp_path, monkeypatch, published, num_envs):
     def signatures():
         return {loop.__qualname__ + loop.__module__: loop.dispatcher.signatures for loop in loops}
 
-    members = [value for module in (arrivals, bids, features, prices) for value in vars(module).values()]
+    modules = (arrivals, bids, features, prices, forecast_table, timeline)
+    members = [value for module in modules for value in vars(module).values()]
     loops = [value for value in members if isinstance(value, CompiledFunction)]
     for loop in loops:
         monkeypatch.delitem(vars(loop), "dispatcher", raising=False)
@@ -52,6 +84,7 @@ def test_no_decision_or_update_has_to_compile(tmp_path, monkeypatch, published, 
     observations.flags.writeable = False  # as Ray delivers arrays
     view = agents.view(observations)
     agents.bid(view, agents.announce(view))
+    agents.prices(replace(view.series, error=view.series.price))  # as with a published forecast
     agents.learn(view.series, 1e-4)
     assert signatures() == ready
 

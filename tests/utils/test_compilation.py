@@ -14,6 +14,7 @@ from numba.core.caching import IndexDataCacheFile
 
 from camac_dra.utils.compilation import compiled
 from camac_dra.utils.compilation_cache import _announce_compilation
+from camac_dra.utils.vectors import median
 
 
 @pytest.fixture
@@ -86,6 +87,16 @@ def test_a_process_with_old_source_does_not_cache_its_code_for_the_new(load):
 
 def test_importing_compiled_functions_does_not_load_numba():
     code = "import sys, camac_dra.planning.queue_loop; assert 'numba' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
+
+
+@pytest.mark.slow
+def test_cached_code_runs_without_loading_the_compiler():
+    median(np.ones(3))
+    code = (
+        "import sys, numpy; from camac_dra.utils.vectors import median; "
+        "assert median(numpy.arange(4.0)) == 1.5; assert 'numba.np.arraymath' not in sys.modules"
+    )
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 

@@ -17,6 +17,7 @@ from camac_dra.models.forecasting.features import LEADS, LOOKBACK, last_day_of_e
 from camac_dra.models.forecasting.forecaster import RidgeRegression
 from camac_dra.models.stacking import stackable
 from camac_dra.utils.compilation import compiled, dense, inlined
+from camac_dra.utils.errors import ModelError
 from camac_dra.utils.vectors import dot, known, known_mean, mean, nan_to_zero, variance
 
 _PERSISTENCE = 0.97  # of a deviation, per hour, until the data say otherwise
@@ -40,6 +41,8 @@ class ArrivalForecaster(torch.nn.Module):
 
     def forward(self, history: np.ndarray) -> np.ndarray:
         """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
+        if history.shape[-1] < LOOKBACK:  # compiled loops check no index
+            raise ModelError(f"a history must have at least {LOOKBACK} hours, got {history.shape[-1]}")
         days = dense(history).reshape(*history.shape[:-1], -1, HOURS)
         return _forecast(days, dense(self.regression.coefficients.numpy()))
 

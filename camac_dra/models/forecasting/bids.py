@@ -17,7 +17,7 @@ import numpy as np
 
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.market import PRICES
-from camac_dra.environment.observations.forecast import ForecastView, Scalar
+from camac_dra.environment.observations.forecast_table import ForecastView, Scalar
 from camac_dra.models.forecasting.arrivals import ERROR_GROWTH, arrival_moments
 from camac_dra.models.forecasting.hedging import BUSIEST, DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, forecast_hours, work_to_run_now

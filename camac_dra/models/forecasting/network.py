@@ -11,7 +11,12 @@ from typing import Any
 import numpy as np
 from torch import nn
 
-from camac_dra.environment.observations.forecast import ForecastView, Scalar, encode_series, observation_size
+from camac_dra.environment.observations.forecast_table import (
+    ForecastView,
+    Scalar,
+    encode_series,
+    observation_size,
+)
 from camac_dra.environment.observations.timeline import HOURS, Series, read_ring
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids

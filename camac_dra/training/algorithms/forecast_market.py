@@ -9,7 +9,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.dynamics_api import day_length
-from camac_dra.environment.observations.forecast import current_features
+from camac_dra.environment.observations.forecast_table import current_features
 from camac_dra.environment.observations.timeline import HOURS
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor

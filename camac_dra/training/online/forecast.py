@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import numpy as np
 
-from camac_dra.environment.observations.forecast import ForecastView
+from camac_dra.environment.observations.forecast_table import ForecastView
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.online.learner import AgentLearner, Update, assign_rows, select_rows
 
