@@ -187,7 +187,7 @@ def _amount_at(costs: np.ndarray, plan: _Plan) -> float:
     """Return the work that a pool should run now, given one agent's expected ``costs`` (2, T)."""
     cost = np.empty(plan.free.shape)
     for scenario in range(_SCENARIOS):
-        for period in range(cost.shape[1]):
+        for period in range(costs.shape[1]):
             cost[scenario, period] = costs[0, period] + PRICE_SCENARIOS[scenario] * costs[1, period]
     return max(hedged_amount(plan.due, plan.demand, plan.free, cost), plan.at_risk)
 

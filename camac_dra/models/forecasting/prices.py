@@ -54,10 +54,9 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     windows, hours_published = _extend_history(history, published, horizon)
     features = Features.of(without_absurd(windows))
     with torch.inference_mode():
-        hourly = [dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None]))]
-    mean, error = _forecast_periods(
-        *hourly, features.level, features.spread, hours - hours_published, published
-    )
+        mean, error = (dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None])))
+    leads = hours - hours_published  # (M, T)
+    mean, error = _forecast_periods(mean, error, features.level, features.spread, leads, published)
     if (np.abs(errors) > 0.0).any():
         is_published = ~np.isnan(published)
         correction, correction_error = _forecast_error(without_absurd(errors), hours)
