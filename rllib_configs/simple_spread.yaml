@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # A third-party environment: simple_spread of mpe2, the multi-particle environments, where three agents
-# have 25 steps to cover three landmarks without colliding. About ten minutes on one core.
+# have 25 steps to cover three landmarks without colliding. About seven minutes on one core, and 1 GB.
 #
 #     pip install 'mpe2>=1.1,<1.2'
 #     python -m camac_dra.run --config rllib_configs/simple_spread.yaml
@@ -19,13 +19,14 @@ model:
   type: actor_critic
   hidden_sizes: [64, 64]
   gamma: 0.95
-  learning_rate: 2e-3
+  learning_rate: 0.007
 
 training:
   num_episodes: 30000
-  total_envs: 32
-  fragment_length: 50
-  batch_size: 1024
-  num_epochs: 8
-  evaluation_interval: 50
+  total_envs: 256
+  fragment_length: 25  # a whole episode
+  batch_size: 2400
+  num_epochs: 3
+  gae_lambda: 0.9
+  evaluation_interval: 12
   evaluation_episodes: 100
