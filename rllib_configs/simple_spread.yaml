@@ -27,6 +27,5 @@ training:
   fragment_length: 25  # a whole episode
   batch_size: 2400
   num_epochs: 3
-  gae_lambda: 0.9
   evaluation_interval: 12
   evaluation_episodes: 100

@@ -1,4 +1,4 @@
-"""Arithmetic on non-empty vectors for compiled functions. NumPy's own takes seconds to compile."""
+"""Arithmetic on vectors for compiled functions. NumPy's own takes seconds to compile."""
 
 from __future__ import annotations
 

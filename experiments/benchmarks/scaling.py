@@ -55,6 +55,13 @@ THOUSAND_AGENTS = {
     "training.num_episodes": 30,
     "training.evaluation_episodes": 4,
 }
+SMALL_SPREAD = {  # iterations that are short enough for several in a minute
+    "model.learning_rate": 0.002,
+    "training.total_envs": 32,
+    "training.fragment_length": 50,
+    "training.batch_size": 1024,
+    "training.num_epochs": 8,
+}
 # Per problem: the configuration, and overrides that make it train for less than a minute without workers.
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
     "1000_agents": ("default", THOUSAND_AGENTS),
@@ -63,13 +70,13 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any]]] = {
         "simple_spread",
         {
             "environment.factory_options": {"N": 8},
-            "training.total_envs": 32,
+            **SMALL_SPREAD,
             "training.batch_size": 4096,
             "training.num_episodes": 256,
             "training.evaluation_episodes": 20,
         },
     ),
-    "pettingzoo": ("simple_spread", {"training.total_envs": 32, "training.num_episodes": 640}),
+    "pettingzoo": ("simple_spread", {**SMALL_SPREAD, "training.num_episodes": 640}),
     "evolution_large": (
         "evolution",
         {"training.total_envs": 1024, "training.population": 128, "training.num_episodes": 5120},

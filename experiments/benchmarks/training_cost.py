@@ -29,7 +29,7 @@ PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "default": (None, {}, 20),
     "per_agent": (None, {"training.policies": "per_agent"}, 20),
     "dqn": (None, {"model.type": "dqn", "training.num_episodes": 800}, 40),
-    "simple_spread": ("simple_spread", {}, 50),
+    "simple_spread": (str(ROOT / "rllib_configs" / "simple_spread.yaml"), {}, 12),
 }
 # This program must use only APIs that also exist in released versions.
 TRAINING = """

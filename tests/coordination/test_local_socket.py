@@ -19,8 +19,9 @@ from camac_dra.coordination.bus.local_socket import (
     Incoming,
     LocalSockets,
     await_replies,
+    listen,
     serve,
-    serve_in_thread,
+    serve_client,
 )
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract sockets")
@@ -106,7 +107,7 @@ def test_a_remote_shard_and_a_large_request_are_left_to_ray(shard):
 
 @pytest.mark.parametrize("refusing", ["client", "server"])
 @pytest.mark.parametrize("in_thread", [False, True])
-def test_each_end_refuses_another_user(shard, monkeypatch, refusing, in_thread):
+def test_each_end_refuses_another_user(shard, start_thread, monkeypatch, refusing, in_thread):
     user, client = os.geteuid(), threading.get_ident()
 
     def own_user():
@@ -114,16 +115,28 @@ def test_each_end_refuses_another_user(shard, monkeypatch, refusing, in_thread):
         return user + (end == refusing)
 
     if in_thread:
-        shard.name = start_thread(shard.requests.append)
+        shard.name = start_thread(lambda request: shard.requests.append(request) or request)
     monkeypatch.setattr(os, "geteuid", own_user)
     assert shard.call(b"x") is None
     assert not shard.requests
+    monkeypatch.undo()
+    assert shard.call(b"y").startswith(b"y")
 
 
-def start_thread(answer):
-    name = uuid.uuid4().hex
-    serve_in_thread(name, answer)
-    return name
+@pytest.fixture
+def start_thread():
+    """Return a function that serves one client in a new thread, and returns the socket's name."""
+
+    def serve_once(listener, answer):
+        with listener:
+            serve_client(listener, answer)
+
+    def start(answer):
+        name = uuid.uuid4().hex
+        threading.Thread(target=serve_once, args=(listen(name), answer), daemon=True).start()
+        return name
+
+    return start
 
 
 @pytest.fixture
@@ -132,7 +145,7 @@ def sockets():
         yield sockets
 
 
-def test_a_hung_actor_holds_up_no_large_reply_of_another(sockets):
+def test_a_hung_actor_holds_up_no_large_reply_of_another(sockets, start_thread):
     may_answer = threading.Event()
     hung = sockets.send(start_thread(lambda request: may_answer.wait() and request), b"late")
     large = sockets.send(start_thread(lambda request: request * 8_000_000), b"x")
@@ -148,7 +161,7 @@ def test_a_hung_actor_holds_up_no_large_reply_of_another(sockets):
         sockets.release(reply)
 
 
-def test_a_reply_continues_over_several_waits(sockets):
+def test_a_reply_continues_over_several_waits(sockets, start_thread):
     request = random.Random(0).randbytes(2**17)
     reply = sockets.send(start_thread(lambda request: request * 64), request)
     deadline = time.monotonic() + DEADLINE
@@ -158,10 +171,14 @@ def test_a_reply_continues_over_several_waits(sockets):
     assert reply.data == request * 64
 
 
-def test_a_thread_serves_the_next_client_after_one_has_left(sockets):
-    name = start_thread(bytes.upper)
-    sockets.release(sockets.send(name, b"abandoned"))
-    assert sockets.receive(sockets.send(name, b"next"), time.monotonic() + DEADLINE) == b"NEXT"
+def test_an_error_in_an_answer_is_raised_and_fails_the_reply(sockets):
+    name = uuid.uuid4().hex
+    with listen(name) as listener:
+        reply = sockets.send(name, b"missing/file")
+        with pytest.raises(FileNotFoundError, match="missing"):
+            serve_client(listener, os.stat)
+    assert sockets.receive(reply, time.monotonic() + DEADLINE) is None
+    assert reply.has_failed
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x09\0\0", b"\x09" + bytes(7) + b"half"])

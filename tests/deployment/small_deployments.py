@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -64,6 +65,7 @@ class ConstantPolicy:
 
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
         """Return the same action for every agent."""
+        assert threading.current_thread() is threading.main_thread()  # users' policies may use signals
         self.decisions += 1
         if self.fail_after is not None and self.decisions > self.fail_after:
             raise ValueError("the weights are missing")

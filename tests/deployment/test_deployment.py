@@ -17,7 +17,7 @@ import torch
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.coordination.bus import local_socket
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime import fleet
+from camac_dra.deployment.runtime import agent_process
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.telemetry import format_summary
@@ -57,8 +57,8 @@ def route(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> It
         monkeypatch.setattr(local_socket, "_MAX_REQUEST_BYTES", 0)
     elif sys.platform != "linux":
         pytest.skip("only Linux has abstract sockets")
-    waits = Mock(wraps=fleet.await_replies)
-    monkeypatch.setattr(fleet, "await_replies", waits)
+    waits = Mock(wraps=agent_process.await_replies)
+    monkeypatch.setattr(agent_process, "await_replies", waits)
     yield
     assert any(call.args[0] for call in waits.call_args_list) == (request.param == "socket")
 

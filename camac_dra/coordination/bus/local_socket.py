@@ -17,13 +17,13 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 
 _LENGTH = struct.Struct("<Q")  # precedes each request and reply
 _CREDENTIALS = struct.Struct("iII")  # process, user and group
 _CHECK_SECONDS = 0.1
-_TRANSFER_SECONDS = 0.25  # for the rest of a reply that has begun to arrive
+_TRANSFER_SECONDS = 0.25  # for the next part of a reply that has begun to arrive
 _MAX_IDLE = 8  # connections
 _MAX_REQUEST_BYTES = 2**17  # fits the socket's buffer, so that a frozen actor blocks no sender
 
@@ -31,7 +31,7 @@ _MAX_REQUEST_BYTES = 2**17  # fits the socket's buffer, so that a frozen actor b
 async def serve(name: str, answer: Callable[[bytes], Awaitable[bytes]]) -> asyncio.Server | None:
     """Start to answer any number of clients, or return None if this system has no such sockets."""
 
-    async def serve_client(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def converse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with closing(writer), suppress(OSError, EOFError):
             _check_user(writer.get_extra_info("socket"))
             while True:
@@ -41,28 +41,34 @@ async def serve(name: str, answer: Callable[[bytes], Awaitable[bytes]]) -> async
 
     if sys.platform == "linux":
         with suppress(OSError):
-            return await asyncio.start_unix_server(serve_client, _address(name))
+            return await asyncio.start_unix_server(converse, _address(name))
     return None
 
 
-def serve_in_thread(name: str, answer: Callable[[bytes], bytes]) -> None:
-    """Start to answer one client at a time, for the life of the process, if this system has such sockets."""
-
-    def serve_clients(listener: socket.socket) -> None:
-        with listener:  # if this thread ends, clients turn to Ray
-            listener.setblocking(True)  # whatever the process's default timeout is
-            while True:
-                connection, _ = listener.accept()
-                with connection, suppress(OSError):
-                    connection.setblocking(True)
-                    _check_user(connection)
-                    while (request := _read_whole(connection)) is not None:
-                        connection.sendall(_framed(answer(request)), socket.MSG_NOSIGNAL)
-
+def listen(name: str) -> socket.socket | None:
+    """Return a listener for `serve_client`, or None if this system has no such sockets."""
     if sys.platform == "linux":
         with suppress(OSError):
             listener = socket.create_server(_address(name), family=socket.AF_UNIX)
-            threading.Thread(target=serve_clients, args=(listener,), name="camac-socket", daemon=True).start()
+            listener.setblocking(True)  # whatever the process's default timeout is
+            return listener
+    return None
+
+
+def serve_client(listener: socket.socket, answer: Callable[[bytes], bytes]) -> None:
+    """Answer one client until it disconnects. An error in ``answer`` disconnects it, and is raised.
+
+    Connections that deliver no request do not count.
+    """
+    has_served = False
+    while not has_served:
+        connection, _ = listener.accept()
+        with connection:
+            for request in _requests(connection):
+                has_served = True
+                reply = _framed(answer(request))
+                with suppress(OSError):  # the next read notices
+                    connection.sendall(reply, socket.MSG_NOSIGNAL)
 
 
 class Incoming:
@@ -70,17 +76,16 @@ class Incoming:
 
     Attributes:
         data: the message, once it is complete.
-        has_begun: whether its length has arrived.
         has_failed: whether the connection ended before the message did.
     """
 
     def __init__(self, connection: socket.socket) -> None:
         self.connection = connection
         self.data: bytes | None = None
-        self.has_begun = False
         self.has_failed = False
         self._buffer = bytearray(_LENGTH.size)
         self._filled = 0
+        self._has_length = False
 
     @property
     def is_over(self) -> bool:
@@ -91,9 +96,11 @@ class Incoming:
         """Read until the message is over or, on a non-blocking connection, until no data is left."""
         try:
             self._fill()
-            if not self.has_begun:
+            if not self._has_length:
                 (length,) = _LENGTH.unpack(self._buffer)
-                self._buffer, self._filled, self.has_begun = bytearray(length), 0, True
+                self._buffer = bytearray(length)
+                self._filled = 0
+                self._has_length = True
                 self._fill()
             self.data = bytes(self._buffer)
         except BlockingIOError:
@@ -109,8 +116,12 @@ class Incoming:
             self._filled += count
 
 
-def await_replies(replies: Iterable[Incoming], deadline: float) -> None:
-    """Read replies until all are over, or until the monotonic ``deadline``. A later call continues them."""
+def await_replies(replies: Iterable[Incoming], deadline: float, transfer_deadline: float = 0.0) -> None:
+    """Read replies until all are over, or until the monotonic ``deadline``. A later call continues them.
+
+    A large reply arrives only while it is read. As long as parts keep coming, the wait may therefore go on
+    until ``transfer_deadline``.
+    """
     pending = {reply.connection.fileno(): reply for reply in replies if not reply.is_over}
     if not pending:  # Windows has no `poll`
         return
@@ -124,7 +135,9 @@ def await_replies(replies: Iterable[Incoming], deadline: float) -> None:
             if pending[descriptor].is_over:
                 poll.unregister(descriptor)
                 del pending[descriptor]
-        if not remaining:
+            else:
+                deadline = max(deadline, min(time.monotonic() + _TRANSFER_SECONDS, transfer_deadline))
+        if not remaining and time.monotonic() >= deadline:
             return
 
 
@@ -159,9 +172,10 @@ class LocalSockets:
     def receive(self, reply: Incoming, deadline: float) -> bytes | None:
         """Return a reply's data, or None if the actor has died or missed the monotonic ``deadline``."""
         try:
-            self._await(reply, deadline)
-            if reply.has_begun:  # another actor may have used up the time, while this one waited for room
-                self._await(reply, time.monotonic() + _TRANSFER_SECONDS)
+            while not reply.is_over and not self._stop.is_set() and time.monotonic() < deadline:
+                await_replies([reply], min(deadline, time.monotonic() + _CHECK_SECONDS))
+            # Another actor may have used up the time, while this one waited for room in the buffer.
+            await_replies([reply], deadline=0.0, transfer_deadline=time.monotonic() + _TRANSFER_SECONDS)
         finally:
             self.release(reply)
         return reply.data
@@ -181,17 +195,18 @@ class LocalSockets:
             while True:
                 self._idle.pop().close()
 
-    def _await(self, reply: Incoming, deadline: float) -> None:
-        while not reply.is_over:
-            await_replies([reply], min(deadline, time.monotonic() + _CHECK_SECONDS))
-            if self._stop.is_set() or time.monotonic() >= deadline:
+
+def _requests(connection: socket.socket) -> Iterator[bytes]:
+    """Yield a client's requests until it disconnects; none if it belongs to another user."""
+    with suppress(OSError):
+        connection.setblocking(True)
+        _check_user(connection)
+        while True:
+            request = Incoming(connection)
+            request.read()
+            if request.data is None:
                 return
-
-
-def _read_whole(connection: socket.socket) -> bytes | None:
-    message = Incoming(connection)
-    message.read()
-    return message.data
+            yield request.data
 
 
 def _framed(message: bytes) -> bytes:

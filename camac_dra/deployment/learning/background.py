@@ -35,7 +35,7 @@ class BackgroundLearner:
 
     In each step, a Ray actor chooses its agents' actions inside a `deciding` block. An update starts only
     after such a block, and pauses whenever the actor is inside a later one. At most one update runs at a
-    time. Calls to the methods must not overlap.
+    time. All methods must be called from the actor's own thread.
     """
 
     def __init__(self, learner: AgentLearner) -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import contextlib
 import pickle
-import threading
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -29,7 +28,7 @@ from camac_dra.coordination.agreement import (
     Negotiator,
     play_together,
 )
-from camac_dra.coordination.bus.local_socket import serve_in_thread
+from camac_dra.coordination.bus.local_socket import listen, serve_client
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
@@ -53,7 +52,6 @@ from camac_dra.training.online_learning import (
     agent_networks,
     make_online_learner,
 )
-from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
@@ -273,32 +271,21 @@ def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
 
 
 @ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would store 100,000 task events
-class AgentActor:
-    """Runs an `AgentHost` as a Ray actor, one call at a time. It needs no setup call after it starts."""
+class AgentActor(AgentHost):
+    """An `AgentHost` that runs as a Ray actor with one thread. It needs no setup call after it starts."""
 
     def __init__(self, spec: HostSpec, bus: MessageBus, socket_name: str) -> None:
-        """Start the host, and offer `decide_pickled` on the local socket of that name too."""
         torch.set_num_threads(1)
         if spec.learning is not None:
             keep_freed_memory()
-        self._host = AgentHost(spec, bus)
-        self._lock = threading.Lock()  # the socket has its own thread
-        serve_in_thread(socket_name, self.decide_pickled)
+        super().__init__(spec, bus)
+        self._socket = listen(socket_name)
+
+    def serve_socket(self) -> None:
+        """Answer the connected driver's calls of `decide_pickled`, until it disconnects or one raises."""
+        assert self._socket is not None
+        serve_client(self._socket, self.decide_pickled)
 
     def decide_pickled(self, inputs: bytes) -> bytes:
-        """Return the pickled `AgentAnswer` to pickled `DecisionInputs`, or the summary of an error."""
-        with self._lock:
-            try:
-                return dumps(self._host.decide(pickle.loads(inputs)), portable=True)
-            except Exception as error:  # noqa: BLE001 - a user's policy may raise anything
-                return pickle.dumps(in_short(error))
-
-    def finish_update(self, seconds: float) -> LearningProgress | None:
-        """Call `AgentHost.finish_update`."""
-        with self._lock:
-            return self._host.finish_update(seconds)
-
-    def get_status(self, agent: int) -> dict[str, Any]:
-        """Call `AgentHost.get_status`."""
-        with self._lock:
-            return self._host.get_status(agent)
+        """Call `decide` with pickled inputs and answer: Ray passes bytes much faster than objects."""
+        return dumps(self.decide(pickle.loads(inputs)), portable=True)

@@ -8,23 +8,21 @@ import time
 import uuid
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from camac_dra.coordination.bus.local_socket import Incoming, LocalSockets, await_replies
-from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
+from camac_dra.deployment.runtime.agent_process import AgentProcess, await_results
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
-from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import FleetError
 
 _MIN_CONCURRENT_STARTS = 4  # lower bound on the limit of concurrent process starts
@@ -32,36 +30,6 @@ _PROBE_AFTER_SECONDS = 1.0  # seconds without an answer after which a process's 
 _PROGRESS_SECONDS = 5.0  # seconds between startup progress messages
 _POLL_SECONDS = 0.05  # seconds between two checks for a replacement
 _RESTART_DELAY = 5.0  # seconds between attempts to restart a failing process
-
-
-@dataclass(slots=True)
-class _Process:
-    """The state of one agent process: its Ray actor, and the remote call that it is working on, if any."""
-
-    actor: Any = None
-    call: Any = None  # pending start or decision; None: the process is idle
-    called_at: float = 0.0  # when that call was made
-    lost_at: float | None = None  # when the process was lost; None once its replacement is ready
-    updating: bool = False  # whether its agents have an update with an uncollected result
-    socket_name: str = ""  # of the current actor
-    sockets: LocalSockets = field(default_factory=LocalSockets)
-
-    def request_decision(self, inputs: DecisionInputs) -> None:
-        """Begin a call through the actor's local socket, or else through Ray."""
-        request = dumps(inputs, portable=True)  # Ray passes bytes much faster than objects
-        self.call = self.sockets.send(self.socket_name, request) or self.actor.decide_pickled.remote(request)
-        self.called_at = time.monotonic()
-
-    def end_call(self) -> None:
-        """Forget the pending call, whether or not it has finished."""
-        if isinstance(self.call, Incoming):
-            self.sockets.release(self.call)
-        self.call = None
-
-    def disconnect(self) -> None:
-        """Forget the pending call, and close the connections to the actor."""
-        self.end_call()
-        self.sockets.close()
 
 
 class Fleet:
@@ -112,7 +80,7 @@ class Fleet:
         # Sent by value at every start: Ray may try to fetch a shared object from its copy on the lost node.
         self._specs = list(specs)
         self._learning = learning
-        self._processes = [_Process() for _ in specs]
+        self._processes = [AgentProcess() for _ in specs]
         self.deaths = 0
         self.recoveries: list[float] = []
         self.problems: Counter[str] = Counter()
@@ -168,7 +136,7 @@ class Fleet:
 
     def supervise(self) -> None:
         """Collect finished calls, and replace unreachable or hung processes."""
-        self._collect(range(len(self)), 0.0)
+        self._collect(range(len(self)), 0.0, transfer_seconds=self._hang_timeout)
         now = time.monotonic()
         busy = [
             (index, candidate)
@@ -212,7 +180,7 @@ class Fleet:
         ]
         self._placement.probe(silent)
         answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
-        return {**self._collect(busy, grace), **answers}
+        return {**self._collect(busy, grace, transfer_seconds=deadline - time.monotonic()), **answers}
 
     def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
         """Wait at most ``seconds`` for the agents' online learning updates to finish, and store the results.
@@ -223,6 +191,7 @@ class Fleet:
         indices = [index for index in self.idle if all_processes or self._processes[index].updating]
         for index in indices:
             process = self._processes[index]
+            process.disconnect()
             process.call = process.actor.finish_update.remote(seconds)
             process.called_at = time.monotonic()
             process.updating = False
@@ -245,6 +214,7 @@ class Fleet:
         """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
         if index not in self.idle:
             return None
+        self._processes[index].disconnect()
         try:
             status: dict[str, Any] = ray.get(
                 self._processes[index].actor.get_status.remote(agent), timeout=seconds
@@ -306,29 +276,28 @@ class Fleet:
         else:  # `supervise` tries again
             process.called_at = time.monotonic()
 
-    def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
+    def _collect(
+        self, indices: Collection[int], seconds: float, transfer_seconds: float = 0.0
+    ) -> dict[int, AgentAnswer]:
         """Wait at most ``seconds`` for some processes to reply, and return their answers by process index.
 
         ``indices`` selects the processes. An error raised by a call is counted in ``problems``. A process
-        that has died is replaced.
+        that has died is replaced. For ``transfer_seconds``, see `await_results`.
         """
-        calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
-        if not calls:
-            return {}
+        busy = {n: self._processes[n] for n in indices if self._processes[n].call is not None}
         answers = {}
-        for call, result in _await_results(list(calls), seconds).items():
-            index = calls[call]
-            process = self._processes[index]
+        for index, result in await_results(busy, seconds, transfer_seconds).items():
+            process = busy[index]
             process.end_call()
-            if isinstance(result, AgentAnswer):
-                answers[index] = result
-                process.updating = result.updating
-                self._store_progress(index, result.progress)
+            if isinstance(result, bytes):
+                answer = answers[index] = pickle.loads(result)
+                process.updating = answer.updating
+                self._store_progress(index, answer.progress)
             elif isinstance(result, LearningProgress):
                 self._store_progress(index, result)
-            elif isinstance(result, str):  # the actor is alive, but the call raised
-                count_problem(self.problems, result)
-            elif isinstance(result, Exception):
+            elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
+                count_problem(self.problems, _last_line(result.cause) or type(result.cause).__name__)
+            elif isinstance(result, RayError):
                 if process.lost_at is None:
                     self._replace(index)
                 else:  # the replacement died during startup
@@ -343,43 +312,6 @@ class Fleet:
     def _store_progress(self, index: int, progress: LearningProgress | None) -> None:
         if progress is not None and self._learning is not None:
             self._learning.add(np.array(self._specs[index].agents), progress)
-
-
-def _await_results(calls: list[Any], seconds: float) -> dict[Any, Any]:
-    """Wait at most ``seconds``, and return the result of each finished call.
-
-    A call that raised gives the error's summary, and one whose actor has died gives an exception.
-    """
-    deadline = time.monotonic() + seconds
-    replies = [call for call in calls if isinstance(call, Incoming)]
-    await_replies(replies, deadline)
-    results = {reply: reply.data or ConnectionError() for reply in replies if reply.is_over}
-    if refs := [call for call in calls if not isinstance(call, Incoming)]:
-        ready, _ = ray.wait(refs, num_returns=len(refs), timeout=max(0.0, deadline - time.monotonic()))
-        results.update(zip(ready, _fetch_results(ready), strict=True))
-    return {
-        call: pickle.loads(value) if isinstance(value, bytes) else value for call, value in results.items()
-    }
-
-
-def _fetch_results(refs: list[Any]) -> list[Any]:
-    """Return the value or the error of each ready Ray object reference.
-
-    The references are fetched in one batch. If the batch raises an error, they are fetched one by one.
-    """
-    try:
-        return list(ray.get(refs))
-    except RayError:
-        return [_fetch_result(ref) for ref in refs]
-
-
-def _fetch_result(ref: Any) -> Any:
-    try:
-        return ray.get(ref)
-    except RayTaskError as error:
-        return in_short(error)
-    except RayError as error:
-        return error
 
 
 def _last_line(error: object) -> str:

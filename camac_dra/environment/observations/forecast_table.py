@@ -90,12 +90,18 @@ class ForecastView:
         table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources)
         table = dense(table.swapaxes(2, 3), np.float32)
         horizon = _horizon(float(table[0, 0, 0, Scalar.DAY]), float(table[0, 0, 0, Scalar.HORIZON]))
-        parts = list(pairwise(_part_bounds(len(horizon.middles))))
-        prices = [_read_rows(table, 1, *rows)[:, 0] for rows in parts[1:4]]  # the same for all agents
-        scalars, arrivals, due, pool_due = (
-            _read_rows(table, table.shape[1], *rows) for rows in (parts[0], *parts[4:])
+        scalars, price, error, published, arrivals, due, pool_due = pairwise(
+            _part_bounds(len(horizon.middles))
         )
-        return cls(scalars, Series(horizon, prices[0], prices[1], prices[2], arrivals), due, pool_due)
+
+        def own(rows: tuple[int, int]) -> np.ndarray:
+            return _read_rows(table, table.shape[1], *rows)
+
+        def common(rows: tuple[int, int]) -> np.ndarray:
+            return _read_rows(table, 1, *rows)[:, 0]
+
+        series = Series(horizon, common(price), common(error), common(published), own(arrivals))
+        return cls(own(scalars), series, own(due), own(pool_due))
 
 
 @compiled

@@ -43,7 +43,8 @@ class ArrivalForecaster(torch.nn.Module):
         """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
         if history.shape[-1] < LOOKBACK:  # compiled loops check no index
             raise ModelError(f"a history must have at least {LOOKBACK} hours, got {history.shape[-1]}")
-        days = dense(history).reshape(*history.shape[:-1], -1, HOURS)
+        whole_days = history[..., history.shape[-1] % HOURS :]
+        days = dense(whole_days).reshape(*history.shape[:-1], -1, HOURS)
         return _forecast(days, dense(self.regression.coefficients.numpy()))
 
     def update(self, history: np.ndarray) -> None:
@@ -96,7 +97,7 @@ def _forecast(history: np.ndarray, coefficients: np.ndarray) -> np.ndarray:
     forecasts = np.empty((envs, agents, resources, 2 * HOURS))
     for env in range(envs):
         for agent in range(agents):
-            own = coefficients[agent * len(coefficients) // agents]
+            own = coefficients[agent % len(coefficients)]
             profiles, predictors = _describe(history[env, agent])
             for resource in range(resources):
                 _extrapolate(profiles[resource], predictors[resource], own, forecasts[env, agent, resource])
