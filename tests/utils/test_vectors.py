@@ -17,8 +17,10 @@ def random_vectors():
 def test_selection_finds_every_rank_and_loses_no_value():
     for values in random_vectors():
         ordered = np.sort(values)
-        assert [vectors.select(values, rank) for rank in range(len(values))] == ordered.tolist()
-        np.testing.assert_array_equal(np.sort(values), ordered)
+        for rank, expected in enumerate(ordered):
+            reordered = values.copy()
+            assert vectors.select(reordered, rank) == expected
+        np.testing.assert_array_equal(np.sort(reordered), ordered)
 
 
 def test_statistics_leave_out_gaps_and_their_input_unchanged():
