@@ -1,14 +1,17 @@
 """The socket to an actor on the same machine."""
 
 import asyncio
+import multiprocessing
 import os
 import random
 import select
+import signal
 import socket
 import sys
 import threading
 import time
 import uuid
+import warnings
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
@@ -191,3 +194,42 @@ def test_a_reply_that_is_cut_off_fails(sent):
         reply = Incoming(ours)
         await_replies([reply], time.monotonic() + DEADLINE)
     assert (reply.has_failed, reply.data) == (True, None)
+
+
+@pytest.fixture
+def fork():
+    """Return a function that forks a child, as a pool of workers does. It lives until the test ends."""
+    child = multiprocessing.get_context("fork").Process(target=signal.pause)
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # of a fork beside threads
+        yield child.start
+    child.kill()
+    child.join()
+
+
+def test_a_fork_of_the_client_does_not_hide_its_disconnection(sockets, fork):
+    name = uuid.uuid4().hex
+    with listen(name) as listener:
+        server = threading.Thread(target=serve_client, args=(listener, bytes.upper), daemon=True)
+        server.start()
+        reply = sockets.send(name, b"before")
+        fork()
+        assert sockets.receive(reply, time.monotonic() + DEADLINE) == b"BEFORE"
+        sockets.close()
+        server.join(DEADLINE)
+    assert not server.is_alive()
+
+
+def test_a_fork_of_the_server_does_not_hide_its_end(sockets, fork):
+    def answer(request):
+        fork()
+        raise RuntimeError("after the fork")
+
+    name = uuid.uuid4().hex
+    with listen(name) as listener:
+        replies = [sockets.send(name, b"accepted"), sockets.send(name, b"still queued")]
+        with pytest.raises(RuntimeError, match="after the fork"):
+            serve_client(listener, answer)
+    await_replies(replies, time.monotonic() + DEADLINE)
+    for reply in replies:
+        sockets.release(reply)
+    assert [reply.has_failed for reply in replies] == [True, True]

@@ -19,6 +19,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
+from weakref import WeakSet
 
 _LENGTH = struct.Struct("<Q")  # precedes each request and reply
 _CREDENTIALS = struct.Struct("iII")  # process, user and group
@@ -26,6 +27,8 @@ _CHECK_SECONDS = 0.1
 _TRANSFER_SECONDS = 0.25  # for the next part of a reply that has begun to arrive
 _MAX_IDLE = 8  # connections
 _MAX_REQUEST_BYTES = 2**17  # fits the socket's buffer, so that a frozen actor blocks no sender
+
+_uninherited: WeakSet[socket.socket] = WeakSet()  # closed in a forked child
 
 
 async def serve(name: str, answer: Callable[[bytes], Awaitable[bytes]]) -> asyncio.Server | None:
@@ -50,6 +53,7 @@ def listen(name: str) -> socket.socket | None:
     if sys.platform == "linux":
         with suppress(OSError):
             listener = socket.create_server(_address(name), family=socket.AF_UNIX)
+            _uninherited.add(listener)
             listener.setblocking(True)  # whatever the process's default timeout is
             return listener
     return None
@@ -63,6 +67,7 @@ def serve_client(listener: socket.socket, answer: Callable[[bytes], bytes]) -> N
     has_served = False
     while not has_served:
         connection, _ = listener.accept()
+        _uninherited.add(connection)
         with connection:
             for request in _requests(connection):
                 has_served = True
@@ -161,6 +166,7 @@ class LocalSockets:
                 connection = on_failure.enter_context(self._idle.pop())
             except IndexError:
                 connection = on_failure.enter_context(socket.socket(socket.AF_UNIX))
+                _uninherited.add(connection)
                 connection.setblocking(False)
                 connection.connect(_address(name))
                 _check_user(connection)
@@ -222,3 +228,13 @@ def _check_user(connection: socket.socket) -> None:
     _, user, _ = _CREDENTIALS.unpack(credentials)
     if user != os.geteuid():
         raise PermissionError(f"the peer belongs to user {user}")
+
+
+def _close_inherited_sockets() -> None:
+    """Close a forked child's copies, which would hide the parent's disconnection or death from its peer."""
+    for inherited in _uninherited:
+        inherited.close()
+
+
+if sys.platform == "linux":
+    os.register_at_fork(after_in_child=_close_inherited_sockets)
