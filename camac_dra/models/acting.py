@@ -166,7 +166,7 @@ class JointPolicy:
             action_mode: overrides the policy's action mode for this call.
 
         Raises:
-            ModelError: the network's outputs are not finite, or the number of agents is wrong.
+            ModelError: an action distribution contains NaN, or the number of agents is wrong.
         """
         mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
         for actor in self.actors:

@@ -106,6 +106,12 @@ def test_any_announced_patience_gives_valid_bids(tmp_path, value):
     assert ((shares >= 0.0) & (shares <= 1.0)).all()
 
 
+def test_a_stack_refuses_another_number_of_agents():
+    stack = stack_networks([arrivals.ArrivalForecaster(), arrivals.ArrivalForecaster()])
+    with pytest.raises(ModelError, match=r"2 forecasters .* got 3"):
+        stack(np.ones((1, 3, 1, features.LOOKBACK)))
+
+
 def test_a_short_announcement_is_refused(tmp_path):
     agents = network.ForecastNetwork(1)
     view = agents.view(held_out_env(forecast_problem(tmp_path)).observations)

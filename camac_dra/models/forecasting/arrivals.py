@@ -43,9 +43,12 @@ class ArrivalForecaster(torch.nn.Module):
         """Return the arrivals per step in each of the next 48 hours (B, n, R, 48), given (B, n, R, W)."""
         if history.shape[-1] < LOOKBACK:  # compiled loops check no index
             raise ModelError(f"a history must have at least {LOOKBACK} hours, got {history.shape[-1]}")
+        coefficients = dense(self.regression.coefficients.numpy())
+        if len(coefficients) not in (1, history.shape[1]):
+            raise ModelError(f"{len(coefficients)} forecasters need as many agents, got {history.shape[1]}")
         whole_days = history[..., history.shape[-1] % HOURS :]
         days = dense(whole_days).reshape(*history.shape[:-1], -1, HOURS)
-        return _forecast(days, dense(self.regression.coefficients.numpy()))
+        return _forecast(days, coefficients)
 
     def update(self, history: np.ndarray) -> None:
         """Learn from the latest day of ``history`` (B, n, R, W)."""
