@@ -112,6 +112,13 @@ def test_a_stack_refuses_another_number_of_agents():
         stack(np.ones((1, 3, 1, features.LOOKBACK)))
 
 
+@pytest.mark.parametrize("part", [np.s_[0], np.s_[:, :0], np.s_[..., 1:]])
+def test_observations_of_another_shape_are_refused(part):
+    observations = np.ones((1, 2, forecast_table.observation_size(1)), np.float32)
+    with pytest.raises(ModelError, match="environments, agents"):
+        network.ForecastNetwork(1).view(observations[part])
+
+
 def test_a_short_announcement_is_refused(tmp_path):
     agents = network.ForecastNetwork(1)
     view = agents.view(held_out_env(forecast_problem(tmp_path)).observations)

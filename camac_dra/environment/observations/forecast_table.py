@@ -86,7 +86,12 @@ class ForecastView:
 
     @classmethod
     def of(cls, observations: np.ndarray, num_resources: int) -> ForecastView:
-        """Decode the observations (B, n, F) of one step."""
+        """Decode the observations (B, n, F) of one step; raise `ModelError` for another shape."""
+        size = observation_size(num_resources)
+        if observations.shape[2:] != (size,) or not observations.size:
+            raise ModelError(
+                f"observations must have the shape (environments, agents, {size}), got {observations.shape}"
+            )
         table = observations.reshape(*observations.shape[:2], _NUM_ROWS, num_resources)
         table = dense(table.swapaxes(2, 3), np.float32)
         horizon = _horizon(float(table[0, 0, 0, Scalar.DAY]), float(table[0, 0, 0, Scalar.HORIZON]))
