@@ -224,7 +224,7 @@ class Experiment:
         if status is None:
             return
         logger.warning(
-            "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s beyond that",
+            "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s",
             self.run.path,
             status.value,
             checkpoint.env_steps // self.config.environment.max_episode_length,
