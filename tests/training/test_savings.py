@@ -83,6 +83,16 @@ def test_dropping_all_work_yields_no_cost_savings(config: Config) -> None:
     assert "More work is late" in table_text(comparison)
 
 
+def test_a_large_final_backlog_is_named_beside_the_saving(config: Config) -> None:
+    patient = config.with_value("environment.patience", 48)
+    comparison = compared(patient, 0.0, 6.0)  # 6 of the 8 units of every two hours
+    caution = "25 % of the work was still waiting"
+    assert caution in table_text(comparison)
+    (finding,) = comparison.report(patient, Scripted("trained", 0.0, 6.0), "run").findings
+    assert caution in " ".join(finding.cautions)
+    assert "was still waiting" not in table_text(compared(patient, 0.0, 7.8))
+
+
 def test_dropping_work_in_a_spike_is_no_saving(tmp_path: Path) -> None:
     config = priced(tmp_path, [1.0, 900.0, 900.0, 1.0] * 12, np.full((48, 1), 4.0), 24)
     row = savings_row(compared(config, 4.0, 0.0, 0.0, 0.0), "trained")

@@ -22,6 +22,8 @@ from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
 from camac_dra.utils.reporting.page import Finding, Page
 from camac_dra.utils.schema import Config
 
+_NOTABLE_BACKLOG = 0.05  # share of all work
+
 
 @dataclass(frozen=True, kw_only=True)
 class PricedComparison(Comparison):
@@ -41,7 +43,18 @@ class PricedComparison(Comparison):
         title = span(self.savings) if brief else f"{span(self.savings)}, seed {self.seed}"
         definitions = [] if brief else footnotes(self.savings)
         unknown = [] if self.reference.optimum is not None else [describe_optimum(self.reference)]
-        return savings_table(self.savings, self.verdict, title, [*definitions, *unknown, *remarks(self)])
+        notes = [*self._backlog_caution(), *definitions, *unknown, *remarks(self)]
+        return savings_table(self.savings, self.verdict, title, notes)
+
+    def _backlog_caution(self) -> list[str]:
+        """Return a warning if much of the work never ran, as when the patience is near the episode length."""
+        share = self.rows[self.savings.subject.name].measures["waiting_share"]
+        if share < _NOTABLE_BACKLOG:
+            return []
+        return [
+            f"{100 * share:.0f} % of the work was still waiting at the end, and counts as neither on time "
+            "nor late. Evaluate on a period that is much longer than the patience."
+        ]
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Chart the savings, from the ledgers that the comparison already holds."""
@@ -58,6 +71,7 @@ class PricedComparison(Comparison):
             savings_report.lead(savings, verdict),
             [
                 *cautions(savings),
+                *self._backlog_caution(),
                 *deploy_advice(verdict),
                 *([SINGLE_RUN_NOTE] if is_agents(savings.subject) else []),
             ],
