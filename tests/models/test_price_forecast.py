@@ -2,6 +2,7 @@
 
 import numpy as np
 import pytest
+import torch
 
 from camac_dra.environment.observations.timeline import Horizon, Series
 from camac_dra.models.forecasting.forecaster import Forecaster
@@ -16,6 +17,17 @@ def forecast(forecaster, history, published=()):
     series = Series(Horizon(24, 24), past, np.zeros_like(past), coming, np.zeros_like(past[None]))
     prices = forecast_prices(series, forecaster)
     return history[-1] + prices.change.ravel(), prices.error.ravel()
+
+
+def test_saved_weights_keep_their_meaning_in_numpy_and_in_torch():
+    forecaster = Forecaster.pretrained()
+    features = np.sin(np.arange(24 * 41, dtype=np.float32)).reshape(1, 1, 24, 41)
+    mean, error = forecaster(features)
+    assert mean[0, 0, :3] == pytest.approx([0.53775, -0.69838, 0.76251], abs=2e-5)
+    assert error[0, 0, :3] == pytest.approx([0.18044, 0.78958, 0.23530], abs=2e-5)
+    tensor = torch.from_numpy(features)
+    assert forecaster.loss(tensor, tensor[..., 0]).item() == pytest.approx(0.41161, abs=2e-5)
+    assert np.isnan(forecaster(features * np.nan)).all()  # without a warning
 
 
 @pytest.mark.parametrize("sign", [1, -1])

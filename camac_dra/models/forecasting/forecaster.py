@@ -5,8 +5,11 @@ Axes: n stacked forecasters, M windows, L lead times, F features, X predictors.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import pairwise
 from pathlib import Path
+from types import ModuleType
+from typing import Any
 
 import numpy as np
 import torch
@@ -41,10 +44,6 @@ class RidgeRegression(nn.Module):
         self.register_buffer("gram", torch.zeros(*prior.shape, prior.shape[-1]))
         self.register_buffer("moment", torch.zeros_like(prior))
 
-    def forward(self, predictors: torch.Tensor) -> torch.Tensor:
-        """Return predictions (n, M, L) for ``predictors`` (n, M, L, X)."""
-        return (predictors * self.coefficients[:, None]).sum(-1)
-
     def update(self, predictors: torch.Tensor, targets: torch.Tensor) -> None:
         """Refit with one more day of examples; those whose target (n, M, L) is NaN are left out."""
         rows = (predictors * targets.isfinite()[..., None]).transpose(1, 2)  # (n, L, M, X)
@@ -77,14 +76,16 @@ class Forecaster(nn.Module):
             forecaster.load_state_dict({name: torch.from_numpy(array) for name, array in arrays.items()})
         return forecaster
 
-    def forward(self, features: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the forecast and its expected absolute error, (n, M, L) each, for features (n, M, L, F)."""
-        mean, error = self._network(features)
-        return mean.lerp(self.regression(features[..., :NUM_PREDICTORS]), 0.5), error
+    @np.errstate(invalid="ignore")  # NaN features give NaN, as in torch
+    def forward(self, features: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+        """Return the forecast and its expected absolute error, (n, M, L) each, for features (1, M, L, F)."""
+        mean, error = _network(np, features, _as_arrays(self.weights), _as_arrays(self.biases))
+        linear = np.vecdot(features[..., :NUM_PREDICTORS], self.regression.coefficients.numpy()[:, None])
+        return 0.5 * (mean + linear), error
 
     def loss(self, features: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
         """Return each network's Huber loss (n,), to which NaN targets (n, M, L) contribute nothing."""
-        mean, error = self._network(features)
+        mean, error = _network(torch, features, self.weights, self.biases)
         outcomes = targets.nan_to_num().expand_as(mean)
         of_mean = nn.functional.huber_loss(mean, outcomes, reduction="none")
         of_error = nn.functional.huber_loss(error, (mean.detach() - outcomes).abs(), reduction="none")
@@ -112,13 +113,22 @@ class Forecaster(nn.Module):
                 parameter[~accepted] = value[~accepted]
         return loss.detach().numpy(), accepted.numpy()
 
-    def _network(self, features: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        # NumPy's arcsinh is vectorised, and torch's is not.
-        hidden = torch.from_numpy(np.arcsinh(features.numpy())).flatten(1, 2)
-        outputs = hidden.expand(len(self.regression.prior), -1, -1)
-        for layer, (weight, bias) in enumerate(zip(self.weights, self.biases, strict=True)):
-            outputs = torch.baddbmm(bias, outputs.relu_() if layer else outputs, weight)
-        outputs = outputs.view(len(outputs), -1, HOURS, NUM_PREDICTORS + 2)
-        gates, offset, error = outputs[..., :NUM_PREDICTORS], outputs[..., -2], outputs[..., -1]
-        mean = offset.add((gates * features[..., :NUM_PREDICTORS]).sum(-1), alpha=_GATE_GAIN)
-        return mean, nn.functional.softplus(error)
+
+def _as_arrays(parameters: nn.ParameterList) -> list[np.ndarray]:
+    """Return views of the parameters. Iterating over the list itself would take longer than a layer."""
+    return [tensor.numpy(force=True) for tensor in parameters._parameters.values() if tensor is not None]
+
+
+def _network(xp: ModuleType, features: Any, weights: Iterable[Any], biases: Iterable[Any]) -> tuple[Any, Any]:
+    """Return the network's forecast and expected error (n, M, L), in the array library ``xp``.
+
+    Gradients need torch. A decision uses NumPy, whose calls cost far less on arrays of this size.
+    """
+    # NumPy's arcsinh is vectorised, and torch's is not.
+    outputs = xp.asarray(np.arcsinh(np.asarray(features))).reshape(len(features), -1, NUM_FEATURES)
+    for layer, (weight, bias) in enumerate(zip(weights, biases, strict=True)):
+        outputs = (outputs.clip(min=0.0) if layer else outputs) @ weight + bias
+    outputs = outputs.reshape(len(outputs), -1, HOURS, NUM_PREDICTORS + 2)
+    gates, offset, error = outputs[..., :NUM_PREDICTORS], outputs[..., -2], outputs[..., -1]
+    mean = offset + _GATE_GAIN * xp.linalg.vecdot(gates, features[..., :NUM_PREDICTORS])
+    return mean, xp.logaddexp(error, xp.zeros_like(error))

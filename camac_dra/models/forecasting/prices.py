@@ -53,8 +53,7 @@ def forecast_prices(series: Series, forecaster: Forecaster) -> PriceForecast:
     hours = horizon.middles * HOURS / horizon.day  # (T,)
     windows, hours_published = _extend_history(history, published, horizon)
     features = Features.of(without_absurd(windows))
-    with torch.inference_mode():
-        mean, error = (dense(part.numpy()) for part in forecaster(torch.from_numpy(features.values[None])))
+    mean, error = map(dense, forecaster(features.values[None]))
     leads = hours - hours_published  # (M, T)
     mean, error = _forecast_periods(mean, error, features.level, features.spread, leads, published)
     if (np.abs(errors) > 0.0).any():
