@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any, Literal
 
 import highspy
@@ -15,6 +16,7 @@ from camac_dra.utils.time_limit import check_time_left, seconds_left
 
 _STRATEGIES = {"dual": 1, "primal": 4}
 _DEVEX = 1  # the default, steepest-edge pricing, needs one linear solve per row before a warm start
+_FEW_VARIABLES = 500  # with more, a kept instance of HiGHS holds much memory and saves little time
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +51,13 @@ class Solver:
         self._bases: dict[tuple[int, int], highspy.HighsBasis] = {}  # the latest only, by matrix shape
 
     def __getstate__(self) -> dict[str, Any]:
-        """Return the state without the basis, which cannot be pickled or copied."""
-        return {**vars(self), "_bases": {}}
+        """Return the state without HiGHS and the basis, which cannot be pickled or copied."""
+        return {"_options": self._options, "_bases": {}}
+
+    @cached_property
+    def _highs(self) -> highspy.Highs:
+        """The instance for all small programmes, whose solution takes little longer than creating one."""
+        return highspy.Highs()
 
     def maximise(
         self,
@@ -80,8 +87,9 @@ class Solver:
             lower = np.concatenate([lower, equalities[1]])
             limits = np.concatenate([limits, equalities[1]])
         matrix = scipy.sparse.csc_array(matrix)
-        highs = highspy.Highs()
-        for name, value in {**self._options, "time_limit": min(max(seconds_left(), 0.0), 1e9)}.items():
+        highs = self._highs if len(gain) <= _FEW_VARIABLES else highspy.Highs()
+        deadline = highs.getRunTime() + min(max(seconds_left(), 0.0), 1e9)  # its clock spans all runs
+        for name, value in {**self._options, "time_limit": deadline}.items():
             highs.setOptionValue(name, value)
         _load(highs, gain, matrix, lower, limits, np.full(len(gain), upper, float))
         basis = self._bases.get(matrix.shape)

@@ -112,17 +112,18 @@ class TracePlanner(Heuristic):
     def _forecast_prices(self, series: Series) -> tuple[np.ndarray, np.ndarray]:
         """Return each period's price above the current one (T, B, 1, R), in spreads, and those (B, 1, R)."""
         forecasts = [network.prices(series.of_env(index)) for index, network in enumerate(self._networks)]
-        change = np.moveaxis(np.concatenate([forecast.change for forecast in forecasts]), -1, 0)
+        change = np.concatenate([forecast.change for forecast in forecasts]).transpose(3, 0, 1, 2)
         spread = np.concatenate([forecast.spread[..., 0] for forecast in forecasts])
         spread = np.where(spread > 0.0, spread, np.abs(change).max(axis=0) + 1e-100)
-        return np.insert(change / spread, 0, 0.0, axis=0).clip(-_MAX_COST, _MAX_COST), spread
+        current = np.zeros((1, *spread.shape))
+        return np.concatenate([current, change / spread]).clip(-_MAX_COST, _MAX_COST), spread
 
     def _forecast_arrivals(self, series: Series) -> np.ndarray:
         """Return the arrivals (H, B, N, R) of the coming steps."""
         hourly = [
             network.arrivals(series.of_env(index).arrivals) for index, network in enumerate(self._networks)
         ]
-        return np.moveaxis(np.concatenate(hourly)[..., forecast_hours(series.horizon)], -1, 0)
+        return np.concatenate(hourly)[..., forecast_hours(series.horizon)].transpose(3, 0, 1, 2)
 
     def _constraint_matrix(self, env: VectorEnvironment) -> scipy.sparse.csc_array:
         """Return the constraint matrix of the linear programme.
@@ -151,7 +152,7 @@ class TracePlanner(Heuristic):
         cumulative = arrivals.cumsum(axis=0)  # (H, B, C, R)
         if classes.patience is None:
             return np.minimum(cumulative[ends], limit)
-        expired = classes.pooled(np.moveaxis(due, 3, 0))[np.minimum(ends, due.shape[3] - 1)]
+        expired = classes.pooled(due.transpose(3, 0, 1, 2))[np.minimum(ends, due.shape[3] - 1)]
         oldest = (ends[:, None] + 1 - classes.patience)[:, None, :, None]  # step whose arrivals are due
         later = np.take_along_axis(cumulative, np.maximum(oldest, 0), axis=0)
         return np.clip(cumulative[ends] - np.where(oldest > 0, later, expired), 0.0, limit)

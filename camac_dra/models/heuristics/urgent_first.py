@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import Pools
+from camac_dra.environment.allocation.deadlines import Pools, arrived_within
 from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -50,7 +50,7 @@ class UrgentFirst:
         overflow = np.maximum(pending - self.backlog_limit, 0.0)
         if recent is None or self._newest is None:
             return np.stack([overflow, pending], axis=-1)
-        later = np.take_along_axis(recent, self._newest[None, :, None], axis=3)
+        later = arrived_within(recent, self._newest)
         return np.maximum(pending[..., None] - later, overflow[..., None])
 
     def grants(self, due: np.ndarray, wanted: np.ndarray, capacity: np.ndarray) -> np.ndarray:
@@ -95,7 +95,8 @@ def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) ->
     Returns:
         The amount (B, N, R) to serve for each agent.
     """
-    work = np.diff(due, axis=3, prepend=0.0)
+    work = due.copy()
+    work[..., 1:] -= due[..., :-1]
     pooled = np.einsum("cn,bnrp->bcrp", members, work)
     taken = np.clip(amounts[..., None] - (pooled.cumsum(axis=3) - pooled), 0.0, pooled)
     share = taken / np.maximum(pooled, SMALLEST)
