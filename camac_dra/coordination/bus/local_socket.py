@@ -236,5 +236,5 @@ def _close_inherited_sockets() -> None:
         inherited.close()
 
 
-if sys.platform == "linux":
+if hasattr(os, "register_at_fork"):  # Windows does not fork
     os.register_at_fork(after_in_child=_close_inherited_sockets)
