@@ -53,7 +53,7 @@ class PricedComparison(Comparison):
             return []
         return [
             f"{100 * share:.0f} % of the work was still waiting at the end, and counts as neither on time "
-            "nor late. Evaluate on a period that is much longer than the patience."
+            "nor late. Evaluate on a longer period, or set a shorter environment.patience."
         ]
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
