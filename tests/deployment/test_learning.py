@@ -20,7 +20,7 @@ from camac_dra.deployment.learning.background import BackgroundLearner, Learning
 from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.observations.slack import SlackFeature
-from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
+from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint, read_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
@@ -228,6 +228,23 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
     assert len(checkpoints_in(tmp_path)) == 2
     with open_store(trained, tmp_path) as store:
         assert store.get_agent_state(ALL_AGENTS)["steps"].max() == 30
+
+
+@pytest.mark.slow
+def test_store_saves_every_30_seconds_and_at_the_end(trained: Path, tmp_path: Path) -> None:
+    def saved_steps() -> int:
+        return read_checkpoint(checkpoints_in(tmp_path)[-1]).env_steps
+
+    saved = []
+    with patch("camac_dra.deployment.learning.store.time") as clock, open_store(trained, tmp_path) as store:
+        for second in (1, 30, 31, 60):  # one step per second
+            clock.monotonic.return_value = second
+            store.add(np.array([0]), make_progress(store, 0, second))
+            store.save_if_due()
+            store._saving.result(TIMEOUT)
+            saved.append(saved_steps())
+    assert saved == [1, 1, 31, 31]
+    assert saved_steps() == 60
 
 
 @pytest.mark.slow
