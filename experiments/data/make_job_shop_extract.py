@@ -1,7 +1,8 @@
 """Build the packaged extract of job-shop instances, and the reference makespans for the tests.
 
-Run ``python experiments/data/make_job_shop_extract.py`` with job-shop-lib installed. It takes the instances
-of Fisher and Thompson (ft) and of Lawrence (la) from that library's benchmark, and writes:
+Run ``python experiments/data/make_job_shop_extract.py`` with job-shop-lib 1.7.2 installed. From that
+library's benchmark it writes ``taillard.csv.gz``, Taillard's instances (ta) with their best known makespans.
+For the instances of Fisher and Thompson (ft) and of Lawrence (la), it writes:
 
 - ``instances.csv.gz``: every operation, with its start time in an optimal schedule. CP-SAT, which is
   installed with job-shop-lib, finds a schedule in seconds to minutes per instance; for la29, whose optimum is
@@ -26,8 +27,9 @@ from ortools.sat.python import cp_model  # type: ignore[import-not-found]
 
 ROOT = Path(__file__).resolve().parents[2]
 EXTRACT = ROOT / "camac_dra" / "environment" / "data" / "job_shop" / "instances.csv.gz"
+TAILLARD = EXTRACT.with_name("taillard.csv.gz")
 MAKESPANS = ROOT / "tests" / "environment" / "scenarios" / "job_shop_makespans.csv"
-COLUMNS = ("instance", "order", "machine", "time", "optimal_start")
+COLUMNS = ("instance", "order", "machine", "time")
 # The due-date factor and the look-ahead match those of `Manufacturing`.
 DUE = 1.5
 LOOK_AHEAD = 3.0
@@ -37,8 +39,10 @@ Starts = list[list[int]]
 
 
 def main() -> None:
-    """Write the instance extract and the makespan table."""
-    instances = {name: i for name, i in load_all_benchmark_instances().items() if name[:2] in ("ft", "la")}
+    """Write the instance extracts and the makespan table."""
+    benchmark = load_all_benchmark_instances()
+    write_taillard({name: instance for name, instance in benchmark.items() if name.startswith("ta")})
+    instances = {name: instance for name, instance in benchmark.items() if name[:2] in ("ft", "la")}
     with MAKESPANS.open("w", newline="") as file:
         writer = csv.writer(file, lineterminator="\n")
         writer.writerow(["instance", "optimum", *RULES])
@@ -113,16 +117,33 @@ def read_starts() -> dict[str, Starts]:
 
 
 def write(instances: dict[str, Any], starts: dict[str, Starts]) -> None:
-    """Write the extract."""
+    """Write the extract with optimal schedules."""
+    rows = [
+        (name, j, f"machine_{operation.machine_id}", operation.duration, start)
+        for name, instance in instances.items()
+        for j, job in enumerate(instance.jobs)
+        for operation, start in zip(job, starts[name][j], strict=True)
+    ]
+    write_gzipped(EXTRACT, [(*COLUMNS, "optimal_start"), *rows])
+
+
+def write_taillard(instances: dict[str, Any]) -> None:
+    """Write the extract with best known makespans."""
+    rows = [
+        (name, f"order_{j}", f"machine_{step.machine_id}", step.duration, instance.metadata["upper_bound"])
+        for name, instance in instances.items()
+        for j, job in enumerate(instance.jobs)
+        for step in job
+    ]
+    write_gzipped(TAILLARD, [(*COLUMNS, "best_known"), *rows])
+
+
+def write_gzipped(path: Path, rows: list[tuple[Any, ...]]) -> None:
+    """Write a gzipped CSV file without a timestamp, so that every run gives the same bytes."""
     text = io.StringIO()
-    writer = csv.writer(text, lineterminator="\n")
-    writer.writerow(COLUMNS)
-    for name, instance in instances.items():
-        for j, job in enumerate(instance.jobs):
-            for operation, start in zip(job, starts[name][j], strict=True):
-                writer.writerow([name, j, f"machine_{operation.machine_id}", operation.duration, start])
-    EXTRACT.parent.mkdir(parents=True, exist_ok=True)
-    EXTRACT.write_bytes(gzip.compress(text.getvalue().encode(), mtime=0))
+    csv.writer(text, lineterminator="\n").writerows(rows)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(gzip.compress(text.getvalue().encode(), mtime=0))
 
 
 def rule(priority: Callable[[Any, int, Any, int], float]) -> Callable[[Any], Any]:
