@@ -8,20 +8,16 @@ is in the templates next to this file. Text is always escaped.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
-from markupsafe import Markup, escape
 
 from camac_dra.utils.file_handler import atomic_write_text
-
-if TYPE_CHECKING:
-    from jinja2 import Environment
+from camac_dra.utils.reporting.page.gantt import Gantt
+from camac_dra.utils.reporting.page.rendering import choose_ticks, template_environment
 
 # The kinds of series. The values are class names in page.css.
 MAIN_SERIES = "ours"  # the main result
@@ -33,9 +29,6 @@ MAX_ROWS = 20  # rows in a per-agent table
 _MAX_CHART_POINTS = 240
 _MAX_SPARKLINE_POINTS = 60
 _MIN_WIDE_COLUMNS = 5  # tables with at least this many columns do not fit next to the text
-_MAX_UNWRAPPED_CELL = 22  # cells with up to this many characters never wrap
-_MAX_UNWRAPPED_NAME = 12  # names with up to this many characters never wrap
-_TICK_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as multiples of a power of ten
 _MIN_Y_RANGE = 0.1  # minimum y range as a fraction of the maximum, so that small differences look flat
 
 
@@ -60,6 +53,10 @@ class Curves:
     y_format: str = "{:,.6g}"  # format of the y tick labels
     marks: Sequence[tuple[float, str, str]] = ()  # custom x ticks, as (x, label, kind)
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
+
+    def svg(self) -> str:
+        """Render the chart as a standalone SVG image."""
+        return template_environment().get_template("picture.svg").render(plot=self.layout())
 
     def layout(self, max_points: int = _MAX_CHART_POINTS) -> dict[str, Any]:
         """Return the data that the HTML and SVG templates need to draw this chart.
@@ -103,7 +100,7 @@ class Curves:
                 for line, kind, (x, y, lower, upper) in zip(self.lines, KINDS, lines, strict=False)
             ],
             "x": [(scale_x(x), label, kind) for x, label, kind in marks],
-            "y": [(scale_y(y), self.y_format.format(y)) for y in _choose_ticks(low, high)],
+            "y": [(scale_y(y), self.y_format.format(y)) for y in choose_ticks(low, high)],
             "backdrop": None
             if self.backdrop is None
             else _layout_backdrop(self.backdrop, scale_x, max_points),
@@ -159,14 +156,15 @@ class PageSection:
     paragraphs: Sequence[str] = ()
     curves: Curves | None = None
     table: PageTable | None = None
+    gantt: Gantt | None = None
 
     @property
     def is_wide(self) -> bool:
-        """Whether the section's table needs the full page width.
+        """Whether the section's table or Gantt chart needs the full page width.
 
-        The section's paragraphs are then placed above the table instead of beside it.
+        The section's paragraphs are then placed above it instead of beside it.
         """
-        return (
+        return self.gantt is not None or (
             self.table is not None and self.curves is None and len(self.table.headings) >= _MIN_WIDE_COLUMNS
         )
 
@@ -203,19 +201,19 @@ class Page:
         """
         for name, table in self.tables.items():
             atomic_write_text(path.parent / name, table)
-        for curves in self._curves():
-            picture = _template_environment().get_template("picture.svg").render(plot=curves.layout())
-            atomic_write_text(path.parent / "pictures" / f"{curves.name}.svg", picture)
+        for chart in self._charts():
+            atomic_write_text(path.parent / "pictures" / f"{chart.name}.svg", chart.svg())
         atomic_write_text(path, self.text())
         return path
 
     def text(self) -> str:
         """Render the page as HTML."""
-        return _template_environment().get_template("page.html").render(page=self)
+        return template_environment().get_template("page.html").render(page=self)
 
-    def _curves(self) -> Iterator[Curves]:
+    def _charts(self) -> Iterator[Curves | Gantt]:
         for finding in self.findings:
-            yield from (section.curves for section in finding.sections if section.curves is not None)
+            for section in finding.sections:
+                yield from (chart for chart in (section.curves, section.gantt) if chart is not None)
 
 
 def make_agent_table(
@@ -260,34 +258,6 @@ def format_compact(value: float, digits: int = 4) -> str:
     return f"{value:,.0f}" if abs(value) >= 10 ** (digits - 1) else f"{value:.{digits}g}"
 
 
-@cache
-def _template_environment() -> Environment:
-    from jinja2 import Environment, PackageLoader, StrictUndefined
-
-    pages = Environment(
-        loader=PackageLoader("camac_dra.utils.reporting", "page"),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-    )
-    pages.filters["breakable"] = _allow_line_breaks
-    pages.filters["with_units"] = _keep_units_attached
-    pages.tests["prose"] = lambda cell: len(cell) > _MAX_UNWRAPPED_CELL
-    return pages
-
-
-def _allow_line_breaks(name: str) -> Markup:
-    """Escape a name and, if it is long, allow line breaks after underscores and slashes."""
-    text = str(escape(name))
-    return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _MAX_UNWRAPPED_NAME else text)
-
-
-def _keep_units_attached(text: str) -> Markup:
-    """Escape ``text`` for HTML, and prevent line breaks inside percentages such as ``12 %``."""
-    return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
-
-
 def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int) -> dict[str, Any]:
     """Return the data that the template needs to draw a shaded area behind a chart's curves.
 
@@ -303,7 +273,7 @@ def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int)
         return np.round(100.0 * (top - value) / (top - low), 1)
 
     outline = _format_points(scale_x(np.concatenate([x[:1], x, x[-1:]])), scale_y(np.pad(y, min(len(y), 1))))
-    axis = [(scale_y(value), f"{value:,.6g}") for value in _choose_ticks(low, high)]
+    axis = [(scale_y(value), f"{value:,.6g}") for value in choose_ticks(low, high)]
     return {"label": line.label, "points": outline, "y": axis}
 
 
@@ -324,16 +294,3 @@ def _downsample(line: Line, max_points: int) -> tuple[np.ndarray, np.ndarray, np
 
 def _format_points(x: np.ndarray, y: np.ndarray) -> str:
     return " ".join(f"{x_value:g},{y_value:g}" for x_value, y_value in zip(x, y, strict=True))
-
-
-def _choose_ticks(low: float, high: float) -> list[float]:
-    """Return two to five round numbers between ``low`` and ``high``, for use as axis ticks."""
-    if not high > low:
-        return [low]
-    power = 10.0 ** math.floor(math.log10(high - low))
-    for step in (size * power for size in _TICK_STEPS):
-        first = math.ceil(low / step - 1e-9)
-        last = math.floor(high / step + 1e-9)
-        if last - first >= 2:
-            break
-    return [round(number * step, 12) for number in range(first, last + 1)]

@@ -1,0 +1,94 @@
+"""Job shop schedules as a CSV file and a Gantt chart.
+
+A schedule is an array (J, 2) of start and end times, in the order of the shop's operations.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import os
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
+
+import numpy as np
+
+from camac_dra.tables.shop import Shop
+from camac_dra.utils.errors import ConfigurationError, OutputError
+from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
+from camac_dra.utils.reporting.page.gantt import Gantt
+from camac_dra.utils.reporting.reports import escape_csv_cell
+
+_HEADER = "policy,instance,order,machine,start,end\n"
+
+
+def gantt_chart(shop: Shop, schedules: Mapping[str, np.ndarray]) -> Gantt:
+    """Return a chart of one shop's schedules, which are keyed by policy name."""
+    return Gantt("schedule", shop.name, shop.orders, shop.machines, shop.order, shop.machine, schedules)
+
+
+def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:
+    """Check that `write_schedules` can write to ``path``, without leaving a file or folder behind.
+
+    Raises:
+        ConfigurationError: ``path`` does not end in ``.csv``, or one of ``inputs`` would be overwritten.
+        OutputError: ``path`` or the chart's path is a folder, or is not writable.
+    """
+    if not os.fspath(path).lower().endswith(".csv"):
+        raise ConfigurationError(f"--schedule: the file name must end in .csv, got {os.fspath(path)!r}")
+    sources = [source for source in inputs if os.path.exists(source)]
+    for target in (Path(path), _chart_path(path)):
+        if os.path.exists(target) and any(map(target.samefile, sources)):
+            raise ConfigurationError(f"--schedule: {target} is also an input file. Choose another name")
+        try:
+            _check_writable(target)
+        except OutputError as error:
+            raise OutputError(f"--schedule: {error}") from error
+
+
+def write_schedules(
+    path: StrPath, shops: Sequence[Shop], schedules: Mapping[str, Sequence[np.ndarray]], chart: Gantt
+) -> Path:
+    """Write the schedules as CSV and the chart beside them as SVG, and return the chart's path.
+
+    ``schedules`` holds one schedule per shop for each policy. Times are exact. Names are quoted, and
+    get a leading apostrophe if a spreadsheet would evaluate them as a formula. Both files are rendered before
+    either is written, and each is replaced atomically.
+
+    Raises:
+        OutputError: a file cannot be written, or the disk is full.
+    """
+    text = io.StringIO()
+    text.write(_HEADER)
+    # Minimal quoting would leave semicolons and tabs bare, and spreadsheets may split cells at those.
+    writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
+    for policy, per_shop in schedules.items():
+        for shop, schedule in zip(shops, per_shop, strict=True):
+            writer.writerows(_rows(policy, shop, schedule))
+    table = text.getvalue().encode(errors="replace")  # a shop may be named after an undecodable file name
+    picture = chart.svg().encode()
+    atomic_write_bytes(path, table)
+    atomic_write_bytes(_chart_path(path), picture)
+    return _chart_path(path)
+
+
+def _rows(policy: str, shop: Shop, schedule: np.ndarray) -> Iterator[list[str | float]]:
+    for order, machine, times in zip(shop.order, shop.machine, schedule.astype(float).tolist(), strict=True):
+        names = (policy, shop.name, shop.orders[order], shop.machines[machine])
+        yield [*map(escape_csv_cell, names), *(int(time) if time.is_integer() else time for time in times)]
+
+
+def _chart_path(path: StrPath) -> Path:
+    return Path(path).with_suffix(".svg")
+
+
+def _check_writable(path: Path) -> None:
+    with output_errors(path):
+        if path.is_dir():
+            raise OutputError(f"{path} is a folder. Choose another name")
+        if path.is_file():
+            path.open("ab").close()  # also fails on Windows while a spreadsheet has the file open
+        nearest = next(folder for folder in Path(os.path.realpath(path)).parents if folder.exists())
+        if not nearest.is_dir():
+            raise OutputError(f"{path}: cannot be written, because {nearest} is not a folder")
+        writable_directory(nearest)

@@ -1,0 +1,177 @@
+"""A Gantt chart that compares several schedules of the same J operations. Lengths are in pixels."""
+
+from __future__ import annotations
+
+import colorsys
+import re
+import unicodedata
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from camac_dra.utils.reporting.page.rendering import choose_ticks, template_environment
+
+MAX_MACHINES = 50  # rows in a panel
+MAX_BARS = 3_000  # operations in a panel; more would be too narrow to tell apart
+_WIDTH = 900  # of the time axis in the standalone image; the page stretches it
+_LABEL_BREAKPOINTS = (240, 480, _WIDTH)  # axis widths at which page.css shows more labels
+_ROW_HEIGHT = 18
+_BAR_HEIGHT = 16
+_TITLE_HEIGHT = 34
+_AXIS_HEIGHT = 24
+_CHARACTER_WIDTH = 7  # of the monospace font in page.css
+_MAX_LABEL = 16  # characters
+_MAX_TITLE = 24
+_MAX_TOOLTIP = 60
+_GOLDEN_ANGLE = 0.381966  # in turns; spreads any number of hues evenly
+_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")  # includes all that XML forbids
+
+
+@dataclass(frozen=True)
+class Gantt:
+    """A chart with one panel per policy on a common time axis, a row per machine and a colour per order.
+
+    Only the `MAX_MACHINES` busiest machines are shown. If they have more than `MAX_BARS` operations, the bars
+    are merged into busy periods. The caption says so in both cases.
+    """
+
+    name: str  # file name without the extension
+    instance: str  # name of the shop
+    orders: Sequence[str]
+    machines: Sequence[str]
+    order: np.ndarray  # (J,) indices into ``orders``
+    machine: np.ndarray  # (J,) indices into ``machines``
+    schedules: Mapping[str, np.ndarray]  # (J, 2) finite start and end times, for at least one policy
+
+    def svg(self) -> str:
+        """Render the chart as a standalone SVG image."""
+        return template_environment().get_template("gantt.svg").render(plot=self.layout())
+
+    def layout(self) -> dict[str, Any]:
+        """Return the data that the HTML and SVG templates need to draw this chart.
+
+        Text and lines are placed at percentages of the time axis, so only the bars stretch with the page.
+        """
+        machines = self._busiest_machines()
+        shown = np.isin(self.machine, machines)  # (J,)
+        row = np.searchsorted(machines, self.machine[shown])
+        is_merged = len(row) > MAX_BARS
+        horizon = max(float(times.max()) for times in self.schedules.values()) or 1.0
+        rows_height = _ROW_HEIGHT * len(machines)
+        panel_height = _TITLE_HEIGHT + rows_height + _AXIS_HEIGHT
+        panels = []
+        for index, (policy, times) in enumerate(self.schedules.items()):
+            x = times[shown] / horizon * _WIDTH
+            bars = _layout_busy(row, x) if is_merged else self._layout_orders(self.order[shown], row, x)
+            frame = {
+                "policy": _shorten(policy, _MAX_TITLE),
+                "makespan": _format_time(times.max()),
+                "end": _percent(times.max() / horizon),
+                "top": index * panel_height + _TITLE_HEIGHT,
+            }
+            panels.append(frame | bars)
+        return {
+            "caption": self._caption(is_merged=is_merged),
+            "width": _WIDTH,
+            "height": len(panels) * panel_height,
+            "rows_height": rows_height,
+            "ticks": [(_percent(time / horizon), _format_time(time)) for time in choose_ticks(0.0, horizon)],
+            "panels": panels,
+            **_layout_rows([self.machines[machine] for machine in machines]),
+        }
+
+    def _busiest_machines(self) -> np.ndarray:
+        """Return the indices of the machines to show, in increasing order."""
+        start, end = next(iter(self.schedules.values())).T
+        load = np.bincount(self.machine, end - start, len(self.machines))
+        return np.sort(np.argsort(-load, kind="stable")[:MAX_MACHINES])
+
+    def _caption(self, *, is_merged: bool) -> list[str]:
+        sentences = [
+            f"Schedules for {_shorten(self.instance, _MAX_TITLE)}, with a row for each machine.",
+            f"The {len(self.order):,} operations are too many to draw, so bars show when a machine is busy."
+            if is_merged
+            else "Each bar is an operation, coloured by its order.",
+        ]
+        if len(self.machines) > MAX_MACHINES:
+            sentences.append(f"Only the {MAX_MACHINES} busiest of {len(self.machines):,} machines are shown.")
+        return sentences
+
+    def _layout_orders(self, order: np.ndarray, row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
+        """Return one shape per order and the labels, for B bars with left and right edges ``x`` (B, 2)."""
+        shapes = []
+        labels: list[tuple[float, int, str, int]] = []
+        for index in np.unique(order):
+            name = self.orders[index]
+            bars = order == index
+            shapes.append((_shorten(name, _MAX_TOOLTIP), _colour(index), _outline(row[bars], x[bars])))
+            labels.extend(_place_labels(_shorten(name, _MAX_LABEL), row[bars], x[bars]))
+        return {"orders": shapes, "labels": labels}
+
+
+def _layout_rows(names: Sequence[str]) -> dict[str, Any]:
+    """Return each row's y, label and tooltip, and the left margin that the labels need."""
+    rows = [
+        (_row_centre(row), _shorten(name, _MAX_LABEL), _shorten(name, _MAX_TOOLTIP))
+        for row, name in enumerate(names)
+    ]
+    return {"rows": rows, "margin": max(_text_width(label) for _, label, _ in rows) + _CHARACTER_WIDTH}
+
+
+def _layout_busy(row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
+    """Round the bars' edges ``x`` (B, 2) to whole pixels, and merge the bars that touch."""
+    busy = np.zeros((row.max() + 1, _WIDTH), bool)
+    for index, (left, right) in zip(row, np.rint(x).astype(int), strict=True):
+        busy[index, left:right] = True
+    rows, edges = np.nonzero(np.diff(busy, prepend=False, append=False))
+    return {"busy": _outline(rows[::2], edges.reshape(-1, 2)), "orders": [], "labels": []}
+
+
+def _place_labels(label: str, row: np.ndarray, x: np.ndarray) -> Iterator[tuple[float, int, str, int]]:
+    """Yield x in percent, y, the label and the narrowest axis that shows it, for each bar that it fits in."""
+    needed = _text_width(label)
+    for index, (left, right) in zip(row, x / _WIDTH, strict=True):
+        if widths := [width for width in _LABEL_BREAKPOINTS if (right - left) * width > needed]:
+            yield _percent((left + right) / 2), _row_centre(index), label, widths[0]
+
+
+def _outline(row: np.ndarray, x: np.ndarray) -> str:
+    """Return SVG path data with one rectangle per bar."""
+    return "".join(
+        f"M{left:g} {_row_centre(index) - _BAR_HEIGHT // 2}H{right:g}v{_BAR_HEIGHT}H{left:g}z"
+        for index, (left, right) in zip(row, x.round(1), strict=True)
+    )
+
+
+def _colour(order: int) -> str:
+    """Return a colour that is light enough for dark text."""
+    lightness = (0.68, 0.76, 0.84)[order % 3]
+    channels = colorsys.hls_to_rgb(order * _GOLDEN_ANGLE % 1.0, lightness, 0.6)
+    return "#" + bytes(round(255 * channel) for channel in channels).hex()
+
+
+def _shorten(name: str, length: int) -> str:
+    """Blank out control characters, and cut a long name in the middle, since serial numbers come last."""
+    if len(name) > length:
+        tail = (length - 1) // 2
+        name = f"{name[: length // 2]}…{name[-tail:]}"
+    return _UNPRINTABLE.sub(" ", name)
+
+
+def _text_width(text: str) -> int:
+    wide = sum(unicodedata.east_asian_width(character) in ("W", "F") for character in text)
+    return _CHARACTER_WIDTH * (len(text) + wide)
+
+
+def _row_centre(row: int) -> int:
+    return row * _ROW_HEIGHT + _ROW_HEIGHT // 2
+
+
+def _percent(fraction: float) -> float:
+    return round(100.0 * float(fraction), 2)
+
+
+def _format_time(time: float) -> str:
+    return f"{time:,.0f}" if time >= 1e5 else f"{time:,.6g}"
