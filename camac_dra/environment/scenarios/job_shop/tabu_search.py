@@ -25,10 +25,10 @@ from camac_dra.environment.scenarios.job_shop.disjunctive_graph import (
 from camac_dra.utils.compilation import compiled, dense, inlined
 from camac_dra.utils.time_limit import check_time_left
 
-DEFAULT_MOVES = 200_000
-MIN_TENURE, MAX_TENURE = 6, 12  # moves for which a swap may not be undone
+DEFAULT_MOVES = 300_000
+MIN_TENURE, MAX_TENURE = 8, 14  # moves for which a swap may not be undone
 RANDOM_MOVE_RATE = 0.005
-MOVES_PER_ROUND = 10_000  # a round without improvement is followed by a restart from the best schedule
+MOVES_PER_ROUND = 20_000  # a round without improvement is followed by a restart from the best schedule
 RELATIVE_TOLERANCE = 1e-10  # above the rounding error of a path of 100,000 operations
 WORK_PER_CHUNK = 4_000_000  # operations visited between two checks of the time limit
 
