@@ -9,6 +9,7 @@ Everything is opened in a copy: nothing stored changes.
 
 from __future__ import annotations
 
+import csv
 import json
 import shutil
 import sys
@@ -27,10 +28,16 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.environment import Environment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, load_model, load_policy
-from camac_dra.models.checkpoints import find_checkpoint
+from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.training import Trainer
-from camac_dra.training.online_learning import OnlineLearner, agent_networks, make_online_settings
+from camac_dra.training.online_learning import (
+    OnlineLearner,
+    agent_networks,
+    make_online_learner,
+    make_online_settings,
+)
 from camac_dra.utils import FileHandler
+from tests.released.holding import deploy_for_a_day
 
 DIGITS = 4
 
@@ -66,13 +73,39 @@ def acted(path: Path) -> Any:
     return [plain([policy.act(one, agent) for one in seen]) for agent in deciding.values()]
 
 
-def evaluated(path: Path) -> Any:
-    """Return what ``evaluate`` says of a run's policy on two held-out episodes."""
+def contents(path: Path) -> Any:
+    """Read every file of the latest checkpoint, and return its counters and a summary of its weights."""
+    checkpoint = read_checkpoint(find_checkpoint(path, prefer_best=False))
+    return {
+        "iteration": checkpoint.iteration,
+        "env_steps": checkpoint.env_steps,
+        "lost": checkpoint.lost,
+        "optimizers": sorted(checkpoint.optimizers),
+        "weights": {
+            policy: plain(sum(tensor.double().abs().log1p().sum().item() for tensor in weights.values()))
+            for policy, weights in checkpoint.weights.items()
+        },
+    }
+
+
+def measures(path: Path) -> dict[str, dict[str, float]]:
+    """Return the measures of each row that ``evaluate`` reports for two held-out episodes."""
     with copied(path) as copy:
         given = ["evaluate", "--checkpoint", str(copy), "--episodes", "2", "--heuristics", "none"]
         assert run.main([*given, "--json", str(copy / "it.json")]) == 0
         rows = json.loads((copy / "it.json").read_text())["rows"]
-    return {row["name"]: round(row["measures"]["efficiency"], 2) for row in rows}
+    return {row["name"]: row["measures"] for row in rows}
+
+
+def evaluated(path: Path) -> Any:
+    """Return what ``evaluate`` says of a run's policy on two held-out episodes."""
+    return {name: round(row["efficiency"], 2) for name, row in measures(path).items()}
+
+
+def scheduled(path: Path) -> Any:
+    """Return the figures of a job shop's policy on two held-out instances."""
+    trained = measures(path)["trained"]
+    return {name: plain(trained[name]) for name in ("efficiency", "granted", "makespan", "gap", "tardiness")}
 
 
 def played(path: Path) -> Any:
@@ -92,6 +125,14 @@ def resumed(path: Path) -> Any:
     return {"iterations": metrics["iterations"], "episodes": len(metrics["training"]["episode_rewards"])}
 
 
+def evolved_on(path: Path) -> Any:
+    """Return the rewards and the checkpoint of an evolution run that is resumed up to 64 episodes."""
+    with copied(path) as copy:
+        assert run.main(["resume", str(copy), "--training.num_episodes", "64", "--quiet"]) == 0
+        metrics = json.loads((copy / "metrics.json").read_text())
+        return {"rewards": plain(metrics["training"]["episode_rewards"]), **contents(copy)}
+
+
 def learned_on(path: Path) -> Any:
     """Return what a run's agents are granted and learn in two more days, starting from ``learned``."""
     policy = load_policy(path)
@@ -100,7 +141,10 @@ def learned_on(path: Path) -> Any:
     env.reset(0)
     settings = make_online_settings(policy, env)
     agents = list(range(env.num_agents))
-    learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
+    if policy.forecasts:
+        learner = make_online_learner(policy, agents, settings)
+    else:
+        learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
     checkpoint = find_checkpoint(path, prefer_best=True)
     with (
         copied(path / "deployed" / "learned") as folder,
@@ -119,9 +163,18 @@ def learned_on(path: Path) -> Any:
     return {
         "steps": learner.steps,
         "grants": plain(grants),
-        "log_losses": plain([np.log(update.loss) for update in updates]),
+        "log_losses": plain([np.log(update.loss[~np.isnan(update.loss)]) for update in updates]),
         "accepted": [update.accepted.tolist() for update in updates],
     }
+
+
+def held_on(path: Path) -> Any:
+    """Return the releases and the saving after a second day of holding jobs in a log folder."""
+    with copied(path) as copy:
+        report = deploy_for_a_day(copy, day=1)
+        rows = csv.DictReader((copy / "releases.csv").read_text().splitlines())
+    figures = ("finished_jobs", "since", "saving", "saved", "added_wait_seconds", "on_time_after")
+    return {"releases": {row["job"]: row["time"] for row in rows}, **{name: report[name] for name in figures}}
 
 
 def trained_on(path: Path) -> Any:
@@ -174,10 +227,14 @@ WAYS: dict[str, Callable[[Path], Any]] = {
     function.__name__: function
     for function in (
         acted,
+        contents,
         evaluated,
+        scheduled,
         played,
         resumed,
+        evolved_on,
         learned_on,
+        held_on,
         trained_on,
         computed,
         unpickled,
