@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import pickle
 import re
+import unicodedata
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress
@@ -126,10 +127,11 @@ def _pickled_shops(path: str, limited: bool, _key: object) -> bytes:
 def _is_table(file: TextFile) -> bool:
     """Return whether to read a file as a table, which is the default for unrecognised content."""
     head = head_of(next(with_line_feeds(file.chunks()), b""))
-    if not has_instance(head):
+    if not has_instance(head) or (header := find_header_with(head, COLUMNS)) is None:
         return True
-    header = find_header_with(re.sub(r"#.*", "", head), COLUMNS)
-    return header is not None and len(set(COLUMNS).intersection(map(folded, header.names))) > 1
+    missing = set(COLUMNS).difference(map(folded, header.names))
+    is_comment = header.names[0].startswith("#")
+    return not missing or (len(missing) == 1 and not is_comment)
 
 
 def _read_text(path: str, file: TextFile) -> pd.DataFrame:
@@ -147,7 +149,7 @@ def _read_text(path: str, file: TextFile) -> pd.DataFrame:
 def _read_table(path: str, strict: bool) -> pd.DataFrame:
     """Return the operations in a CSV file or a workbook, one per row."""
     trace = Trace(path, COLUMNS, OPTIONAL_COLUMNS)
-    operations = pd.DataFrame({"order": trace.text("order"), "machine": trace.text("machine")})
+    operations = pd.DataFrame({"order": _names(trace, "order"), "machine": _names(trace, "machine")})
     operations["instance"] = _instances(path, trace)
     operations["time"] = trace.numbers("time")
     if "optimal_start" in trace.columns:
@@ -162,8 +164,21 @@ def _read_table(path: str, strict: bool) -> pd.DataFrame:
     return operations
 
 
+def _names(trace: Trace, column: str) -> pd.CategoricalIndex:
+    """Return a column of names (J,), and warn if two differ invisibly, as by a no-break space."""
+    names = trace.text(column)
+    seen: dict[str, str] = {}
+    for name in names.categories:
+        twin = seen.setdefault(" ".join(unicodedata.normalize("NFKC", name).split()), name)
+        if twin != name:
+            rule = "which look alike but are treated as different names"
+            trace.warn(f"{column} has {twin!a} and {name!a}, {rule}.", names == name)
+            break
+    return names
+
+
 def _instances(path: str, trace: Trace) -> pd.CategoricalIndex | str:
-    return trace.text("instance") if "instance" in trace.columns else _stem(path)
+    return _names(trace, "instance") if "instance" in trace.columns else _stem(path)
 
 
 def _stem(path: str) -> str:
