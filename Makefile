@@ -30,7 +30,7 @@ installed_dev := $(installed) $(dev_libraries)
 code := camac_dra tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
 
 .DEFAULT_GOAL := help
-.PHONY: help install install-dev install-servers debian-servers conda-servers run doctor test test-slow test-cluster check lint format layers bench measurements configs docs clean distclean
+.PHONY: help install install-dev install-servers debian-servers conda-servers train run doctor test test-slow test-cluster check lint format layers bench measurements configs docs clean distclean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -53,7 +53,7 @@ $(libraries): requirements.txt setup.py $(installed_torch)
 	@$(pip) --no-deps --no-build-isolation --editable .
 	@touch $@
 
-$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting environment/observations utils))
+$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting environment/observations environment/scenarios/job_shop utils))
 	@$(bin)/python -m camac_dra.holding.precompile
 	@touch $@
 
@@ -71,6 +71,9 @@ debian-servers:
 		iproute2 procps openssh-client openssh-server rsync redis-server slurm-wlm munge slurmdbd mariadb-server-core mariadb-client-core > /dev/null
 conda-servers:
 	@micromamba create -y -q -p $(abspath $(SERVERS)) -c conda-forge kubernetes-server kubernetes-client etcd seaweedfs
+
+train: $(installed)  ## train job shop agents with RLlib, run them as Ray actors and compare them; ARGS="--size full" trains longer
+	@$(bin)/python -m camac_dra.run --config job_shop --deploy $(ARGS)
 
 run: $(installed)  ## train agents on real GPU demand and let them learn as Ray actors; CONFIG=market, edge or my.yaml trains and compares, with ARGS="--environment.num_agents 20"
 	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))

@@ -2,6 +2,7 @@
 # A job shop: 15 orders go through 10 machines, each on its own route, and bid for the next machine on it.
 # Routes and times are redrawn in every episode; the trained policy is evaluated on published instances with known
 # optima. Scenario, baselines and results: docs/scenarios/manufacturing.md.
+# For shorter makespans, and for your own orders, use job_shop.yaml.
 
 about:
   problem: Orders bid for the machines on their routes, to minimise the makespan.

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli import deploy_jobs
+from camac_dra.cli.data import DATA, SCHEDULE, check_schedule_option, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
@@ -14,14 +15,16 @@ from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
+from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, json_bytes
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
+    from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.tables.shop import Schedule
     from camac_dra.utils.schema import Config
 
-
+SCHEDULE_FILE = "schedule.csv"  # in the log folder
 OPTIONS = {
     "--protocol": option(
         "P",
@@ -128,6 +131,10 @@ def _deploy_allocation(args: argparse.Namespace, overrides: dict[str, Any]) -> i
     log = Path(str(request.log_dir))
     deployed = deploy(config, request, display.say)
     print(deployed.text())
+    if deployed.schedule is not None:
+        print(save_schedule(deployed.schedule, request.rule, args.schedule or log / SCHEDULE_FILE))
+    elif args.schedule is not None:
+        print("Schedule:    not written, because the deployment ended before the shop was done")
     metrics = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
     if deployed.finished and deployed.grants:
         title = "Comparing with frozen agents, baselines and the optimum over the same period"
@@ -159,20 +166,18 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, log_folder, needs_history, persistent_log_folder
-    from camac_dra.deployment.runtime.deployment import Options
 
     chaos = ChaosSpec.parse(args.chaos)
     names = ("agents_per_actor", "quorum", "interval", "shadow")
-    try:
-        options = Options(**{name: getattr(args, name) for name in names}, chaos=chaos)
-    except ConfigurationError as error:  # the message starts with the option's name
-        raise ConfigurationError(f"--{error}") from None
+    options = runtime_options(**{name: getattr(args, name) for name in names}, chaos=chaos)
     settings = dict(overrides)
     learning_rate = None
     if args.learn and "model.learning_rate" in settings:
         rate = {"model.learning_rate": settings.pop("model.learning_rate")}
         learning_rate = build_config(None, rate).model.learning_rate
     folder, config = resolve_checkpoint_and_config(args, settings)
+    config = with_data(config, args.data, overrides, trains=False)
+    check_schedule_option(config, args.schedule)
     log = args.log or log_folder(folder)
     resumable = args.learn or needs_history(config)
     if resumable and args.log is None and args.plant is not None and folder is not None:
@@ -196,6 +201,26 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     return config, request
 
 
+def runtime_options(**values: Any) -> Options:
+    """Return a deployment's `Options`. An error names the command-line option."""
+    from camac_dra.deployment.runtime.deployment import Options
+
+    try:
+        return Options(**values)
+    except ConfigurationError as error:  # the message starts with the option's name
+        raise ConfigurationError(f"--{error}") from None
+
+
+def save_schedule(schedule: Schedule, rule: str | None, path: StrPath) -> str:
+    """Write the schedule of deployed agents or of a ``rule``, and return a line of output about it."""
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.training.evaluation.schedules import gantt_chart, write_schedules
+
+    policy = rule or JointPolicy.name
+    write_schedules(path, {policy: [schedule]}, gantt_chart({policy: schedule}))
+    return f"Schedule:    {path} ({schedule.shop.name}, makespan {schedule.makespan:.10g})"
+
+
 def format_learned_line(deployed: Deployed) -> str:
     """Return a line of output that tells the user where online learning saved its checkpoint."""
     assert deployed.learned is not None
@@ -216,6 +241,16 @@ COMMAND = Command(
     _deploy,
     "Run agents as Ray actors that allocate the resources of a real or simulated system (the plant), or "
     "release a batch scheduler's held jobs.",
-    {**POLICY, **CONFIG, **OPTIONS, **deploy_jobs.OPTIONS, **JSON_OUTPUT, **CLUSTER, **TRUST},
+    {
+        **POLICY,
+        **CONFIG,
+        **DATA,
+        **SCHEDULE,
+        **OPTIONS,
+        **deploy_jobs.OPTIONS,
+        **JSON_OUTPUT,
+        **CLUSTER,
+        **TRUST,
+    },
     epilog=SETTINGS_HELP,
 )

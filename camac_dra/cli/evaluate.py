@@ -7,6 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.cli.data import DATA, SCHEDULE, check_schedule_option, with_data
 from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, QUIET, TRUST
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
@@ -16,11 +17,15 @@ from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_b
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
+    from camac_dra.training.evaluation.result import ComparisonResult
 
 
 OPTIONS = {
     "--episodes": option(
-        "N", "Evaluate on N held-out episodes.", type=int, dest="training.evaluation_episodes"
+        "N",
+        "Evaluate on N held-out episodes, or on at most N shops of a file.",
+        type=int,
+        dest="training.evaluation_episodes",
     ),
     "--seed": option(
         "S",
@@ -54,6 +59,15 @@ def _check_outputs(args: argparse.Namespace) -> None:
             )
 
 
+def _save_schedules(result: ComparisonResult, path: str) -> None:
+    from camac_dra.training.evaluation.schedule_result import ScheduleComparison
+    from camac_dra.training.evaluation.schedules import write_schedules
+
+    assert isinstance(result, ScheduleComparison)
+    chart = write_schedules(path, result.schedules, result.chart())
+    print(f"Schedule:    {path}\nGantt chart: {chart}")
+
+
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)  # bad input gets only its error
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
@@ -69,6 +83,8 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     _check_outputs(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
+    config = with_data(config, args.data, overrides, trains=False)
+    check_schedule_option(config, args.schedule)
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy
@@ -88,6 +104,8 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     with baselines_in_background(config, names) as background, comparison_progress(display, title):
         result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
     show(result.table())  # print this first, since writing the files may fail
+    if args.schedule is not None:
+        _save_schedules(result, args.schedule)
     caveats = []
     if args.policy is None and folder is not None and has_learned_online(folder):
         caveats.append(ONLINE_LEARNING_CAVEAT)
@@ -111,6 +129,6 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _evaluate,
     "Compare a trained policy with heuristics and the optimum.",
-    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **QUIET, **TRUST},
+    {**POLICY, **CONFIG, **DATA, **SCHEDULE, **OPTIONS, **JSON_OUTPUT, **QUIET, **TRUST},
     epilog=SETTINGS_HELP,
 )

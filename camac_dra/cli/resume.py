@@ -8,7 +8,7 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
 from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, local_path, prepare_session
-from camac_dra.cli.train import start_baselines, train_and_evaluate
+from camac_dra.cli.train import DEPLOYMENT, deployment_request, start_baselines, train_and_evaluate
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.errors import ConfigurationError
@@ -35,7 +35,8 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         Experiment.resume(local_path(args.path), overrides, options) as experiment,
         start_baselines(experiment.config, options.address) as background,
     ):
-        code = train_and_evaluate(experiment, display, background)
+        request = deployment_request(args, experiment.config)
+        code = train_and_evaluate(experiment, display, background, request)
     if options.address:
         print_location(experiment.run.path)
     return code
@@ -44,6 +45,6 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _resume,
     "Resume training from a checkpoint.",
-    {**OPTIONS, **TRUST, **PROCESSES, **WAITING, **CLUSTER},
+    {**OPTIONS, **DEPLOYMENT, **TRUST, **PROCESSES, **WAITING, **CLUSTER},
     epilog=SETTINGS_HELP,
 )

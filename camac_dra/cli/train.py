@@ -1,28 +1,46 @@
-"""The ``train`` command, and helper functions that the ``resume`` command and the main job also use."""
+"""The ``train`` command, and helper functions that the ``resume`` command and the carbon job also use."""
 
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, ExitStack
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.cli import deploy
+from camac_dra.cli.data import DATA, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
+    from camac_dra.deployment.runtime.deploy import Request
+    from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.policy_jobs import PolicyJob
+    from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
 
-
+DEPLOYED = "deployed"  # the log folder of --deploy, inside the run
+DEPLOYMENT = {
+    "--deploy": flag(
+        "After training, run the agents as Ray actors on the message bus, for one simulated test episode."
+    ),
+    "--agents_per_actor": option(
+        "K",
+        "With --deploy, run K agents in each Ray actor. By default, there is one actor per core.",
+        type=int,
+    ),
+}
 OPTIONS = {
     "--storage": path_option(
         "DIR_OR_URL",
@@ -33,7 +51,7 @@ OPTIONS = {
 
 
 def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = build_config(args.config, overrides, args.size)
+    config = with_data(build_config(args.config, overrides, args.size), args.data, overrides, trains=True)
     address = cluster_address(args)
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(
@@ -48,17 +66,18 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         from camac_dra.training.experiment import Experiment, SessionOptions
         from camac_dra.training.persistence.storage import stored
 
+        request = deployment_request(args, config)
         options = SessionOptions(display, address=address)
         if args.storage is None:
             experiment = stack.enter_context(Experiment.start(config, options))
-            code = train_and_evaluate(experiment, display, background)
+            code = train_and_evaluate(experiment, display, background, request)
             url = None
         else:
             run = stack.enter_context(stored(config, args.storage))
             experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
             background = stack.enter_context(start_baselines(experiment.config, address))
             experiment.loop.resume_command = current_command()  # the resume command would not upload
-            code = train_and_evaluate(experiment, display, background)
+            code = train_and_evaluate(experiment, display, background, request)
             url = run.url
     if address or args.storage:
         print_location(experiment.run.path, url)
@@ -91,30 +110,106 @@ def run_training(experiment: Experiment, display: Display) -> int:
     return 0
 
 
-def train_and_evaluate(experiment: Experiment, display: Display, background: BaselineProcess | None) -> int:
-    """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
-    if experiment.was_finished and experiment.is_evaluated():
+def deployment_request(args: argparse.Namespace, config: Config) -> Request | None:
+    """Return the deployment that ``--deploy`` asks for, checked but still without a checkpoint."""
+    if not args.deploy:
+        if args.agents_per_actor is not None:
+            raise ConfigurationError(
+                "--agents_per_actor: needs --deploy, because training starts no agent actors"
+            )
+        return None
+    from camac_dra.deployment.runtime.deploy import Request, check_deployable
+
+    check_deployable(config)
+    options = deploy.runtime_options(agents_per_actor=args.agents_per_actor)
+    return Request(None, options=options, address=cluster_address(args))
+
+
+def show_results(experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None) -> None:
+    """Print the table, the verdict, the locations of the results and the next step."""
+    from camac_dra.environment.dynamics_api import dynamics_class
+    from camac_dra.utils.reporting.progress import show
+
+    run = experiment.run.path
+    show(comparison.table())
+    if deployed is not None:
+        summary = deployed.summary
+        latency = f"{1e3 * summary.latency_p50:.1f} ms each"
+        print(f"Deployed:    {summary.decisions:,} decisions by Ray actors, {latency}")
+        if deployed.schedule is not None:
+            print(deploy.save_schedule(deployed.schedule, None, run / DEPLOYED / deploy.SCHEDULE_FILE))
+        if deployed.learned is not None:
+            print(deploy.format_learned_line(deployed))
+    print(format_run_summary(experiment))
+    if (next_step := dynamics_class(experiment.config.environment).next_step) is not None:
+        advice, command = next_step
+        checkpoint = [run, *trust_arguments(experiment.config)]
+        words = [part for word in command.split() for part in (checkpoint if word == "RUN" else [word])]
+        print(f"\n{advice}:\n  {format_command(*words)}")
+
+
+def train_and_evaluate(
+    experiment: Experiment,
+    display: Display,
+    background: BaselineProcess | None,
+    request: Request | None = None,
+    *,
+    show: Callable[[Experiment, ComparisonResult, Deployed | None], None] = show_results,
+    policy_jobs: Sequence[PolicyJob] = (),
+) -> int:
+    """Train, deploy if there is a ``request``, compare, ``show`` the results, and return the exit code.
+
+    The ``background`` works on the ``policy_jobs`` during the deployment.
+    """
+    if experiment.was_finished and experiment.is_evaluated() and request is None:
         print(format_run_summary(experiment))
         return 0
     if code := run_training(experiment, display):
         return code
+    if background is not None and policy_jobs:
+        background.add([replace(job, checkpoint=experiment.best_checkpoint()) for job in policy_jobs])
+    deployed = None if request is None else _deploy(experiment, request, display)
+    if deployed is not None and not deployed.finished:
+        display.say(deployed.text())
+        if deployed.learned is not None:
+            print(deploy.format_learned_line(deployed))
+        return deploy.deployment_exit_code(deployed)
+    show(experiment, _compare(experiment, deployed, display, background), deployed)
+    return 0
+
+
+def _deploy(experiment: Experiment, request: Request, display: Display) -> Deployed:
+    """Run the best checkpoint's agents as actors for one held-out episode. They learn online if they can."""
+    from camac_dra.deployment.runtime.deploy import deploy as run_deployment
+    from camac_dra.models.policy_loading import load_policy
+    from camac_dra.training.online_learning import learns_online
+
+    checkpoint = experiment.best_checkpoint()
+    learn = learns_online(load_policy(checkpoint, trust=experiment.config))
+    request = replace(request, checkpoint=checkpoint, log_dir=experiment.run.path / DEPLOYED, learn=learn)
+    deployed = run_deployment(experiment.config, request, display.say)
+    for problem in deployed.problem_lines() if deployed.finished else ():
+        display.say(f"Problem: {problem}")
+    return deployed
+
+
+def _compare(
+    experiment: Experiment, deployed: Deployed | None, display: Display, background: BaselineProcess | None
+) -> ComparisonResult:
     from camac_dra.training.evaluation.baselines import select_heuristics
     from camac_dra.training.evaluation.progress import comparison_progress
-    from camac_dra.training.evaluation.tasks import task_for
-    from camac_dra.utils.reporting.progress import show
 
-    config = experiment.config
-    names = select_heuristics(config)
-    episodes = config.training.evaluation_episodes
-    title = (
-        f"Comparing with {task_for(config).describe_baselines(names)} "
-        f"on {episodes} held-out episode{'s' * (episodes > 1)}"
-    )
-    with comparison_progress(display, title):
-        comparison = experiment.evaluate_against_baselines(names, background=background)
-    show(comparison.table())
-    print(format_run_summary(experiment))
-    return 0
+    learning = None
+    if deployed is not None and deployed.grants and experiment.config.training.evaluation_episodes == 1:
+        from camac_dra.deployment.trial import RecordedGrants
+
+        learning = RecordedGrants(deployed.grants)  # the deployment played the whole test
+    names = select_heuristics(experiment.config)
+    appendix = [] if deployed is None else [deployed.section()]
+    with comparison_progress(display, experiment.loop.task.describe_comparison(names)):
+        return experiment.evaluate_against_baselines(
+            names, learning=learning, background=background, appendix=appendix
+        )
 
 
 def format_run_summary(experiment: Experiment) -> str:
@@ -137,6 +232,6 @@ def format_run_summary(experiment: Experiment) -> str:
 COMMAND = Command(
     _train,
     "Train agents, then compare them with heuristics and the optimum.",
-    {**CONFIG, **PROCESSES, **WAITING, **CLUSTER, **OPTIONS},
+    {**CONFIG, **DATA, **DEPLOYMENT, **PROCESSES, **WAITING, **CLUSTER, **OPTIONS},
     epilog=SETTINGS_HELP,
 )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
+from camac_dra.cli.data import DATA, with_data
 from camac_dra.cli.options import CONFIG
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
@@ -14,11 +15,12 @@ OPTIONS = {
         "FILE", "Check this YAML or JSON file, or the built-in configuration with this name."
     ),
     "--size": CONFIG["--size"],
+    **DATA,
 }
 
 
 def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = build_config(args.config, overrides, args.size)
+    config = with_data(build_config(args.config, overrides, args.size), args.data, overrides, trains=True)
     from camac_dra.training.environments import check_training_setup
 
     check_training_setup(config)

@@ -16,7 +16,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.evaluation.overview import write_verdict
+from camac_dra.training.evaluation.overview import write_verdicts
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.online_learning import LearningPolicy
@@ -61,7 +61,7 @@ def compare_trial(
         frozen, config, select_heuristics(config), request.checkpoint, learning=RecordedGrants(grants)
     )
     if comparison.verdict is not None and request.log_dir is not None:
-        write_verdict(comparison.verdict, Path(request.log_dir))
+        write_verdicts(comparison.verdicts, Path(request.log_dir))
     if config.training.report and request.log_dir is not None:
         log = Path(request.log_dir)
         build_comparison_page(config, frozen, comparison, log.name, again=[command]).write(log / REPORT)

@@ -11,7 +11,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 import numpy as np
 
@@ -20,9 +20,13 @@ from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
+from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import KINDS
+
+if TYPE_CHECKING:
+    from camac_dra.tables.shop import Schedule
 
 _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps
@@ -45,6 +49,9 @@ class Dynamics(ABC):
 
     Attributes:
         has_patience: whether the scenario supports deadlines (``environment.patience``).
+        makes_schedules: whether this is a `JobShop`, whose policies are judged by their `schedules`.
+        next_step: advice for the end of a run: a sentence, and the arguments of a command, in which ``RUN``
+            stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
             the configuration names by its dotted path.
         heuristics: baseline policies (`Heuristic` subclasses) specific to this scenario. They are evaluated
@@ -56,6 +63,8 @@ class Dynamics(ABC):
     """
 
     has_patience: ClassVar[bool] = False
+    makes_schedules: ClassVar[bool] = False
+    next_step: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
     num_features: int = 0
@@ -77,12 +86,34 @@ class Dynamics(ABC):
         self.problem = problem
         self.constraints = constraints
         self.num_envs = num_envs
-        builtin = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
-        options = problem.dynamics.training_options
-        self.settings: Any = builtin or checked(self.Settings, options, "environment.dynamics.options")
+        self.settings = self.options_of(problem)
         self.episode_length = problem.max_episode_length
         self.num_agents, self.num_resources = constraints.fair_share.shape
         self.cells = (num_envs, self.num_agents, self.num_resources)
+
+    @classmethod
+    def options_of(cls, problem: EnvironmentConfig) -> Any:
+        """Return the scenario's validated `Settings`."""
+        builtin = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
+        options = problem.dynamics.training_options
+        return builtin or checked(cls.Settings, options, "environment.dynamics.options")
+
+    @classmethod
+    def data_sizes(cls, problem: EnvironmentConfig) -> dict[str, Any]:
+        """Return the environment settings that the scenario's data decide, such as ``num_agents``."""
+        return {}
+
+    @classmethod
+    def evaluation_batches(
+        cls, problem: EnvironmentConfig, num_episodes: int
+    ) -> list[tuple[EnvironmentConfig, int]]:
+        """Split an evaluation into problems, each with its number of episodes. Data may allow fewer."""
+        return [(problem, num_episodes)]
+
+    @classmethod
+    def data_options(cls, path: str) -> tuple[dict[str, Any], int] | None:
+        """Return the options that select a ``--data`` file, and its number of episodes, if supported."""
+        return None
 
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:
@@ -133,6 +164,10 @@ class Dynamics(ABC):
         """
         return {}
 
+    def schedules(self, world: World) -> tuple[Schedule, ...]:
+        """Return the schedule of each finished episode, if the scenario ``makes_schedules``."""
+        return ()
+
     def useful(self, draw: Any, requests: np.ndarray) -> np.ndarray | None:
         """Return the amount of demand (B, N, R) that would be served if every request were granted in full.
 
@@ -179,6 +214,26 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
             f"Dynamics subclass, got {kind!r}. That path refers to {cls!r}, which is not a Dynamics subclass"
         )
     return cls
+
+
+def fit_to_data(problem: EnvironmentConfig) -> EnvironmentConfig:
+    """Return ``problem`` with the `Dynamics.data_sizes` of its scenario.
+
+    Raises:
+        ConfigurationError: another setting contradicts these sizes.
+        TraceError: the scenario's data are malformed.
+    """
+    if not (sizes := dynamics_class(problem).data_sizes(problem)):
+        return problem
+    fitted = problem.model_copy(update=sizes)
+    for path, rule in fitted.contradictions():
+        raise ConfigurationError(f"environment.{path}: {rule}")
+    return fitted
+
+
+def fit_run_to_data(config: Config) -> Config:
+    """Return ``config`` with `fit_to_data` applied to its environment."""
+    return config.model_copy(update={"environment": fit_to_data(config.environment)})
 
 
 def make_dynamics(problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> Dynamics:

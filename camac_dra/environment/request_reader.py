@@ -33,6 +33,7 @@ class RequestReader:
         size = config.action_size
         resources = config.num_resources
         self._cells = (num_envs, config.num_agents, resources)
+        self._is_priority = config.action_type == "priority"
         self._in_shares = config.max_multiple is not None
         self._largest = 1.0 if config.max_multiple is None else config.max_multiple
         self._levels = np.linspace(0.0, self._largest, size)  # (action_size,)
@@ -50,7 +51,7 @@ class RequestReader:
             self.space = spaces.Box(0.0, 1.0, bids, np.float32)
             self._shape = (*self._cells[:2], *bids)
         else:
-            numbers = 1 if config.action_type == "share" else resources
+            numbers = resources if config.action_type == "continuous" else 1
             self.space = spaces.Box(0.0, 1.0, (numbers,), np.float32)
             self._shape = (*self._cells[:2], numbers)
 
@@ -104,6 +105,8 @@ class RequestReader:
         if len(shape) == 4:
             part = self._check_numbers("actions", actions, shape, offer.present, 1.0)
             return demand_curves(part, offer.most, pending)
+        if self._is_priority:
+            return offer.most * self._check_numbers("actions", actions, shape, offer.present, 1.0)
         if offer.menu is not None:
             return _look_up_menu(offer.menu, self._check_levels(actions, shape, offer.present), offer.most)
         unit = fair_share if self._in_shares else np.where(np.isfinite(limit), limit, offer.most)

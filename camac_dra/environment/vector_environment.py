@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import numpy as np
 from gymnasium import spaces
@@ -23,7 +23,7 @@ from gymnasium import spaces
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, apply_agreement
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import ContentionModel
-from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
+from camac_dra.environment.dynamics_api import Dynamics, fit_to_data, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
 from camac_dra.environment.observations.observer import Observer, make_observer
@@ -39,6 +39,9 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
 
+if TYPE_CHECKING:
+    from camac_dra.tables.shop import Schedule
+
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]
 
 _ENDLESS = 2**40  # steps: 35 years at a thousand a second
@@ -52,7 +55,7 @@ class VectorEnvironment:
     prices and outages regardless of the actions, so policies can be compared on identical episodes.
 
     Attributes:
-        config: the ``environment`` section.
+        config: the ``environment`` section, with the sizes that the scenario's data decide.
         state: the state that policies may read before deciding (see `EnvironmentState`).
         observations: (B, N, *observation_shape) float32, as last returned by ``reset`` or ``step``.
         constraints: the capacities that groups of agents share, each agent's own limits, and the resources
@@ -60,6 +63,8 @@ class VectorEnvironment:
         topology: the communication graph.
         agreement: a rule that reduces the agents' requests before they compete for capacity, or None.
         rewarder: computes the rewards, including how much credit each agent gets for the team's result.
+        records_steps: whether steps are logged for `get_state`, which takes memory in long episodes.
+        schedules: those of the last finished episodes, if the scenario makes schedules.
     """
 
     def __init__(
@@ -96,7 +101,7 @@ class VectorEnvironment:
             ConfigurationError: a setting, ``num_envs`` or ``seed`` is invalid.
             TraceError, TopologyError: a trace or graph file is invalid.
         """
-        self.config = environment_section(config)
+        self.config = fit_to_data(environment_section(config))
         seed = self.config.seed if seed is None else check_integer("seed", seed, 0, ConfigurationError)
         _check_num_envs(num_envs, alike)
         self.num_envs = num_envs
@@ -106,6 +111,8 @@ class VectorEnvironment:
         self.agent_ids = self.config.agent_ids
         self.resource_ids = self.config.resource_ids
         self.endless = endless
+        self.records_steps = not endless
+        self.schedules: tuple[Schedule, ...] = ()
         self.episode_length = _ENDLESS if endless else self.config.max_episode_length
         self.agreement = agreement
         if agreement is None and self.config.agreement is not None:
@@ -248,7 +255,7 @@ class VectorEnvironment:
         """
         self._check_running()
         requests = self.requests_from_actions(actions)
-        if not self.endless:
+        if self.records_steps:
             self._log.record("step", actions)
         return self._advance(requests)
 
@@ -262,7 +269,7 @@ class VectorEnvironment:
         """
         self._check_running()
         clipped = self._reader.from_amounts(requests, self.state)
-        if not self.endless:
+        if self.records_steps:
             self._log.record("step_requests", clipped)
         return self._advance(clipped)
 
@@ -342,6 +349,8 @@ class VectorEnvironment:
                 "get_state: an environment created with endless=True cannot be saved. Restoring a state "
                 "replays the episode's steps, and an endless environment does not record them"
             )
+        if not self.records_steps:
+            raise ActionError("get_state: needs records_steps, because restoring a state replays the steps")
         if not hasattr(self, "state"):
             raise ActionError("get_state: no episode has started; call reset() first")
         return {"size": np.array(self._size), **self._log.to_dict()}
@@ -459,6 +468,8 @@ class VectorEnvironment:
         if truncated:
             result.final_observations = observations
             result.episodes = self.measures()
+            if self.dynamics.makes_schedules:
+                self.schedules = self.dynamics.schedules(self.state.world)
             result.gave_way = self._totals.gave_way(self.constraints.unit)
             self._over = True
             if self.autoreset:
@@ -483,7 +494,8 @@ class VectorEnvironment:
         world = self._tile(self.dynamics.begin(rng, self._episode))
         self.state = build_state(self.dynamics, self._tile(self.dynamics.draw(rng, 0)), 0, weights, world)
         self._episode += 1
-        self._totals = Totals((*weights.shape, self.num_resources), self.num_groups)
+        auctions = config.mechanism == "highest_bid"
+        self._totals = Totals((*weights.shape, self.num_resources), self.num_groups, auctions=auctions)
         self._preferences.begin(self._rngs["preference"])
         self._objective = Objective.of(weights, self.constraints, config)
         self._reward_objective = self._objective

@@ -7,6 +7,8 @@ from multiprocessing import get_context
 
 import numpy as np
 
+from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.holding.jobs import job_records
 from camac_dra.holding.prices import HORIZON
 from camac_dra.holding.replay import Holder, replay
@@ -19,10 +21,17 @@ def _compile_forecasts() -> None:
     compile_loops()
 
 
+def _compile_job_shop() -> None:
+    env = VectorEnvironment({"dynamics": {"kind": "job_shop"}, "observation_type": "field"})
+    env.reset()
+    TabuPlanner().begin(env)
+
+
 if __name__ == "__main__":
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         forecasts = pool.submit(_compile_forecasts)
         precompile()
         job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
         replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
+        _compile_job_shop()
         forecasts.result()

@@ -23,6 +23,8 @@ from camac_dra.utils.errors import ActionError, CapabilityError, ConfigurationEr
 MASKED_LOGIT = -1e9  # logit of categories that do not exist; finite, so that 0 * log(0) stays 0
 LOG_STD_RANGE = (-5.0, 2.0)
 LOG_SQRT_2PI = 0.5 * math.log(2.0 * math.pi)
+_SCORE_DECIMALS = 3
+_SCORE_RANGE = 100.0  # within it, bids are almost proportional to scores
 
 
 class ActionDistribution(ABC):
@@ -312,6 +314,21 @@ class DeterministicHead(ActionHead):
     def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:
         """Return a deterministic distribution whose actions are ``inputs`` (O, rows)."""
         return DeterministicDistribution(inputs.t().unflatten(1, self.action_shape))
+
+
+class ScoreHead(DeterministicHead):
+    """Deterministic head that turns an unbounded score into a bid of ``action_type: priority``."""
+
+    def __init__(self, space: spaces.Space) -> None:
+        super().__init__((1,))
+
+    def to_environment(self, actions: torch.Tensor) -> np.ndarray:
+        """Map scores to bids between 0.5 and 1, so that any two bids for one unit count as a conflict.
+
+        Rounding keeps equal observations tied in batches of any size. A sigmoid would tie all large scores.
+        """
+        scores = np.round(actions.numpy().astype(np.float64), _SCORE_DECIMALS)
+        return (0.75 + np.arctan(scores / _SCORE_RANGE) / (2.0 * np.pi)).astype(np.float32)
 
 
 class DeterministicLevelHead(CategoricalHead):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import math
 from collections import OrderedDict
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -20,6 +21,7 @@ from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_fo
 from camac_dra.models.distributions import (
     ActionHead,
     DeterministicHead,
+    ScoreHead,
     bid_head,
     deterministic_head,
     make_action_head,
@@ -54,11 +56,12 @@ from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 
-_HEADS = {  # by `AlgorithmSpec.head`
+_HEADS: dict[str, Callable[[spaces.Space], ActionHead]] = {  # by `AlgorithmSpec.head`
     "standard": make_action_head,
     "squashed": squashed_head,
     "deterministic": deterministic_head,
     "bid": bid_head,
+    "score": ScoreHead,
 }
 
 Generator = torch.Generator | None  # for weight initialisation; None uses torch's global generator
@@ -66,7 +69,7 @@ Generator = torch.Generator | None  # for weight initialisation; None uses torch
 
 def make_actor(config: Config, team: PolicyMapping, generator: Generator = None) -> Actor:
     """Build the actor network that the configuration describes."""
-    head = _HEADS[spec_for(config.model.type).head](team.action_space)
+    head = _HEADS[spec_for(config.learns).head](team.action_space)
     shape = input_shape(config.model, team)
     torso, output = _build_policy_layers(config.model, team, head, generator)
     scaler = _build_scaler(config, shape) if team.picture is None else None  # the encoder scales pictures
@@ -191,7 +194,7 @@ def _build_policy_layers(
             return SlackNetwork(resources, math.prod(shape), *layers, generator), None
         body = partial(_build_bidding_body, model, resources, generator)
         return BiddingNetwork(resources, math.prod(shape), body, generator), None
-    if isinstance(head, DeterministicHead):
+    if type(head) is DeterministicHead:
         raise ConfigurationError(f"environment.action_type: 'bids' needs model.type market, got {model.type}")
     if has_network_class(model):
         return _build_from_class(

@@ -211,11 +211,12 @@ class RecordedPolicy(JointPolicy):
         super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
         # Per batch of episodes and step: present (B, N), observations (B, N, ...), actions (B, N, ...).
         self._batches: list[list[tuple[np.ndarray, ...]]] = []
+        self._agent_ids: list[list[str]] = []  # per batch
 
     def begin(self, env: Any) -> None:
         """Clear the hidden state and start recording a new batch of episodes."""
         super().begin(env)
-        self._agent_ids = list(env.agent_ids)
+        self._agent_ids.append(list(env.agent_ids))
         self._resource_ids = list(getattr(env, "resource_ids", ()))
         self._batches.append([])
 
@@ -241,9 +242,9 @@ class RecordedPolicy(JointPolicy):
         """
         arrays: dict[str, list[np.ndarray]] = {}
         first = 0  # index of the batch's first episode
-        for steps in self._batches:
+        for steps, agent_ids in zip(self._batches, self._agent_ids, strict=True):
             present, observations, actions = (np.stack(part, axis=1) for part in zip(*steps, strict=True))
-            for index, agent in enumerate(name.replace("/", "%2F") for name in self._agent_ids):
+            for index, agent in enumerate(name.replace("/", "%2F") for name in agent_ids):
                 # Each part is (B, T, N, ...).
                 was_present = present[:, :, index]
                 states = (

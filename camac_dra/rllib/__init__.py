@@ -5,6 +5,7 @@ See ``docs/rllib.md`` for how to use them in an RLlib configuration.
 
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
+from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import network_spec
 from camac_dra.rllib.policies import policies, save_policies
@@ -16,6 +17,7 @@ __all__ = [
     "IMPALAArrays",
     "ObservationScaling",
     "PPOArrays",
+    "PPOAuctions",
     "RLlibEnvironment",
     "network_spec",
     "policies",

@@ -81,7 +81,7 @@ class _Arrays(AlgorithmConfig):
 
     def _unsupported_settings(self) -> Iterator[str]:
         name = type(self).__name__
-        base_name = type(self).__bases__[-1].__name__
+        base_name = next(cls.__name__ for cls in type(self).__mro__ if cls.__module__.startswith("ray."))
         if self.env is not None and not hasattr(self.env, "vectorized"):
             yield (
                 f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, such "
@@ -227,6 +227,17 @@ class IMPALAArrays(_Arrays, IMPALAConfig):
     algorithm = ArrayIMPALA
 
 
+def standardize(advantages: torch.Tensor, policy: str) -> None:
+    """Scale a policy's advantages in place to mean 0 and variance 1, or raise `TrainingDivergedError`."""
+    if not advantages.isfinite().all():
+        raise TrainingDivergedError(
+            f"policy {policy!r}: advantages must be finite, got NaN or infinity. Check the rewards, "
+            "observations and value estimates"
+        )
+    advantages -= advantages.mean()
+    advantages /= advantages.std(correction=0).clamp(min=1e-4)
+
+
 class ArraysToBatch(ConnectorV2):
     """Connector that builds PPO's train batch, computing advantages with the learner's networks."""
 
@@ -253,14 +264,7 @@ class ArraysToBatch(ConnectorV2):
             if not present.all():
                 columns = {key: column[present] for key, column in columns.items()}
             batch[name] = columns
-            advantages = columns[Postprocessing.ADVANTAGES]
-            if not advantages.isfinite().all():
-                raise TrainingDivergedError(
-                    f"policy {name!r}: advantages must be finite, got NaN or infinity. Check the rewards, "
-                    "observations and value estimates"
-                )
-            advantages -= advantages.mean()
-            advantages /= advantages.std(correction=0).clamp(min=1e-4)
+            standardize(columns[Postprocessing.ADVANTAGES], name)
         return batch
 
     @torch.no_grad()

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -10,7 +12,10 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.training.metrics import CONFLICTS
 from camac_dra.utils.errors import ConfigurationError
+
+_WINDOW = 100  # episodes
 
 
 class ConflictResolution(RLlibCallback):
@@ -27,7 +32,7 @@ class ConflictResolution(RLlibCallback):
     - ``fairness``: Jain's index of the service that the agents received.
     - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
 
-    Tune also writes these metrics to TensorBoard.
+    Tune and the ``train`` command also write these metrics to TensorBoard.
     """
 
     def __init__(self, strategy: str | Callable[..., Any] | None = None) -> None:
@@ -73,13 +78,22 @@ class ConflictResolution(RLlibCallback):
                     algorithm.cleanup()
                     raise error
 
+    @cached_property
+    def _recent(self) -> deque[np.ndarray]:
+        """The rate, the fairness and each agent's ``gave_way`` in the latest episodes."""
+        return deque(maxlen=_WINDOW)
+
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
-        """Log the episode's conflict metrics."""
+        """Record the episode's conflict metrics."""
         finished_env = env.envs[env_index].unwrapped
-        gave_way: np.ndarray = finished_env.gave_way  # (N,)
-        conflicts = {
-            "rate": finished_env.episode_measures["conflict_rate"],
-            "fairness": finished_env.episode_measures["jain"],
-            "gave_way": dict(zip(finished_env.core.agent_ids, gave_way.tolist(), strict=True)),
-        }
-        metrics_logger.log_dict(conflicts, key="conflicts", window=100)
+        metrics = finished_env.episode_measures
+        self._agent_ids = finished_env.core.agent_ids
+        self._recent.append(np.append([metrics["conflict_rate"], metrics["jain"]], finished_env.gave_way))
+
+    def on_sample_end(self, *, metrics_logger: Any, **kwargs: Any) -> None:
+        """Log the means of the recent episodes. Logging each one would slow short episodes down."""
+        if self._recent:
+            rate, fairness, *gave_way = np.mean(self._recent, axis=0).tolist()
+            by_agent = dict(zip(self._agent_ids, gave_way, strict=True))
+            conflicts = {"rate": rate, "fairness": fairness, "gave_way": by_agent}
+            metrics_logger.log_dict(conflicts, key=CONFLICTS, window=1)

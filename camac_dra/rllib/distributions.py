@@ -1,4 +1,4 @@
-"""A faster categorical distribution for RLlib's losses."""
+"""Action distributions for RLlib's losses: a faster categorical one, and an auction."""
 
 from __future__ import annotations
 
@@ -9,6 +9,8 @@ import torch
 from gymnasium import spaces
 from ray.rllib.core.distribution.distribution import Distribution
 from ray.rllib.core.distribution.torch.torch_distribution import TorchCategorical, TorchDeterministic
+
+_MIN_RELATIVE_SCORE = -18.0  # a smaller weight would drown in the rounding error of a running sum
 
 
 class Categorical(Distribution):
@@ -65,3 +67,60 @@ class Categorical(Distribution):
     def to_deterministic(self) -> TorchDeterministic:
         """Return the distribution that always takes the most likely action."""
         return TorchDeterministic(self.logits.argmax(-1))
+
+
+class Auction:
+    """The distribution of the ranking of bids that are scores plus Gumbel noise (Plackett-Luce).
+
+    Its Q rows are whole conflicts, each sorted from the highest bid down. Row i stands for the choice of the
+    highest among bid i and the lower bids of its conflict. For a conflict's first row, that is its winner.
+    """
+
+    def __init__(self, inputs: torch.Tensor) -> None:
+        self._inputs = inputs
+
+    @staticmethod
+    def inputs(scores: torch.Tensor, lower_bids: torch.Tensor) -> torch.Tensor:
+        """Pack each row's score and its number of lower bids into RLlib's distribution inputs (Q, 2)."""
+        return torch.stack([scores, lower_bids.to(scores.dtype)], dim=1)
+
+    @classmethod
+    def from_logits(cls, logits: torch.Tensor, **kwargs: Any) -> Auction:
+        """Return the distribution for the result of `inputs`."""
+        return cls(logits)
+
+    def logp(self, value: torch.Tensor, **kwargs: Any) -> torch.Tensor:
+        """Return the log-probability (Q,) that each bid beats the lower ones. The ranking is the action."""
+        return (self._scores - self._total.log()).float()
+
+    def entropy(self, **kwargs: Any) -> torch.Tensor:
+        """Return the entropy (Q,) of each row's choice, in nats."""
+        return (self._total.log() - self._mean(self._scores)).float()
+
+    def kl(self, other: Auction, **kwargs: Any) -> torch.Tensor:
+        """Return the Kullback-Leibler divergence KL(self || other) (Q,) of each row's choice."""
+        return (self._mean(self._scores - other._scores) + (other._total / self._total).log()).float()
+
+    @cached_property
+    def _last(self) -> torch.Tensor:
+        """The index (Q,) of the last row of each row's conflict."""
+        return torch.arange(len(self._inputs), device=self._inputs.device) + self._inputs[:, 1].long()
+
+    @cached_property
+    def _scores(self) -> torch.Tensor:
+        """The scores (Q,) in float64, relative to the highest of their conflict."""
+        scores = self._inputs[:, 0]
+        highest = scores.detach().scatter_reduce(0, self._last, scores.detach(), "amax")
+        return (scores - highest.index_select(0, self._last)).clamp(min=_MIN_RELATIVE_SCORE).double()
+
+    @cached_property
+    def _total(self) -> torch.Tensor:
+        return self._sum(self._scores.exp())
+
+    def _mean(self, values: torch.Tensor) -> torch.Tensor:
+        return self._sum(self._scores.exp() * values) / self._total
+
+    def _sum(self, values: torch.Tensor) -> torch.Tensor:
+        """Sum ``values`` (Q,) from each row to the end of its conflict."""
+        running = values.cumsum(0)
+        return running.index_select(0, self._last) - running + values

@@ -104,13 +104,16 @@ class ArrayEnvRunner(ReportingEnvRunner):
         # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.
         entropy = None if settings.get("seed") is None else [settings["seed"], self.worker_index or 0]
         seed = np.random.SeedSequence(entropy if self._seed is None else self._seed).generate_state(1)[0]
-        core = self.config.env.vectorized(dict(settings), self.num_envs, int(seed))
+        core = self._make_core(dict(settings), int(seed))
         self.env = ArrayEnv(core)
         self._credit = RewardCredit.of(core, self.config.gamma)
         self._needs_initial_reset = True
         self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
         context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
         self._run_callbacks("on_environment_created", env_context=context)
+
+    def _make_core(self, settings: dict[str, Any], seed: int) -> VectorMultiAgentEnvironment:
+        return self.config.env.vectorized(settings, self.num_envs, seed)
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""
@@ -189,7 +192,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             rewards, terminated, active = (stacked[name] for name in outcomes)
             self._credit.assign(decisions, rewards, terminated, active, np.stack(done), core.present)
         episodes = ArrayEpisodes(stacked, np.stack(done), np.concatenate(finals), self._modules)
-        self._log_step_counts(episodes)
+        self._log_step_counts(len(episodes), [len(rows) for rows in episodes.agent_episodes.values()])
         return [episodes]
 
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
@@ -253,9 +256,21 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if not len(ended):
             return
         self.env.record_episodes(result)
+        self._log_returns(ended)
+        for index, episode_metrics in zip(ended.tolist(), result.episodes, strict=True):
+            self._run_callbacks(
+                "on_episode_end", episode=episode_metrics, env_index=index, rl_module=self.module
+            )
+        for sums in (self._episode_returns, self._active_steps, self._episode_lengths):
+            sums[ended] = 0
+        self._episode_starts[ended] = time.perf_counter()
+        self.metrics.log_value(NUM_EPISODES, len(ended), reduce="sum")
+        self.metrics.log_value(NUM_EPISODES_LIFETIME, len(ended), reduce="lifetime_sum")
+
+    def _log_returns(self, ended: np.ndarray) -> None:
         agents = self.env.core.agent_ids
         now = time.perf_counter()
-        for index, episode_metrics in zip(ended.tolist(), result.episodes, strict=True):
+        for index in ended.tolist():
             returns = self._episode_returns[index].tolist()
             by_module = dict.fromkeys(self._modules, 0.0)
             for module, amount in zip(self._modules, returns, strict=True):
@@ -265,22 +280,14 @@ class ArrayEnvRunner(ReportingEnvRunner):
             seconds = now - self._episode_starts[index]
             length = int(self._episode_lengths[index])
             self._log_episode_metrics(length, sum(returns), seconds, by_agent, by_module, active_steps)
-            self._run_callbacks(
-                "on_episode_end", episode=episode_metrics, env_index=index, rl_module=self.module
-            )
-        for sums in (self._episode_returns, self._active_steps, self._episode_lengths):
-            sums[ended] = 0
-        self._episode_starts[ended] = now
-        self.metrics.log_value(NUM_EPISODES, len(ended), reduce="sum")
-        self.metrics.log_value(NUM_EPISODES_LIFETIME, len(ended), reduce="lifetime_sum")
 
-    def _log_step_counts(self, episodes: ArrayEpisodes) -> None:
+    def _log_step_counts(self, env_steps: int, agent_steps: list[int]) -> None:
         counts: dict[tuple[str, str, tuple[str, ...]], int]
-        counts = {(NUM_ENV_STEPS_SAMPLED, NUM_ENV_STEPS_SAMPLED_LIFETIME, ()): len(episodes)}
-        for agent, rows in zip(self.env.core.agent_ids, episodes.agent_episodes.values(), strict=True):
-            counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = len(rows)
-            key = (NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (rows.module_id,))
-            counts[key] = counts.get(key, 0) + len(rows)
+        counts = {(NUM_ENV_STEPS_SAMPLED, NUM_ENV_STEPS_SAMPLED_LIFETIME, ()): env_steps}
+        for agent, module, steps in zip(self.env.core.agent_ids, self._modules, agent_steps, strict=True):
+            counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = steps
+            key = (NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (module,))
+            counts[key] = counts.get(key, 0) + steps
         for (metric, lifetime, key_suffix), count in counts.items():
             self.metrics.log_value((metric, *key_suffix), count, reduce="sum")
             self.metrics.log_value(

@@ -17,6 +17,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 ACTIVE = "active"  # column: whether an agent took part in a step
 MASK = "action_mask"  # column, or entry of a Dict observation: which actions are valid
+LOWER_BIDS = "lower_bids"  # column in auctions: the number of following rows that belong to the same conflict
 
 
 class ArrayEpisodes(MultiAgentEpisode):
@@ -42,7 +43,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         self.modules = tuple(modules)
         rows = columns[ACTIVE].sum((0, 1))  # (N,)
         self.agent_episodes = {
-            agent: _Rows(module, int(rows[agent])) for agent, module in enumerate(self.modules)
+            agent: RowCount(module, int(rows[agent])) for agent, module in enumerate(self.modules)
         }
 
     def __len__(self) -> int:
@@ -121,7 +122,7 @@ def without_mask(observation: Any) -> Any:
 
 
 @dataclass(frozen=True)
-class _Rows:
+class RowCount:
     """A stand-in for a single-agent episode. RLlib reads only the module id and the length from it."""
 
     module_id: str

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections.abc import Iterator, Sequence
 from functools import cache
 from typing import Any
 
@@ -13,6 +14,7 @@ from ray.rllib.core.learner.training_data import TrainingData
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
+from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -116,21 +118,37 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
     """Yield ``count`` shuffled minibatches, each with ``size`` rows per module, repeating epochs as needed.
 
     This function replaces RLlib's minibatch iterator, which does not shuffle the first epoch and copies every
-    row twice in each later epoch.
+    row twice in each later epoch. The rows of an auction's conflict stay together.
     """
-    row_indices = {}  # (count, size) for each module
-    for name, rows in batch.policy_batches.items():
-        epochs = (count * size + len(rows) - 1) // len(rows)
-        device = rows[Columns.ACTIONS].device
-        orders = [torch.randperm(len(rows), device=device) for _ in range(epochs if reshuffle else 1)]
-        order = torch.cat(orders if reshuffle else orders * epochs)
-        row_indices[name] = order[: count * size].view(count, size)
+    row_indices = {
+        name: _shuffled_rows(rows, size, count, reshuffle) for name, rows in batch.policy_batches.items()
+    }
     for index in range(count):
         parts = {
             name: SampleBatch({key: rows[key].index_select(0, row_indices[name][index]) for key in rows})
             for name, rows in batch.policy_batches.items()
         }
         yield MultiAgentBatch(parts, batch.env_steps())
+
+
+def _shuffled_rows(rows: SampleBatch, size: int, count: int, reshuffle: bool) -> Sequence[torch.Tensor]:
+    """Return the row indices of ``count`` minibatches."""
+    device = rows[Columns.ACTIONS].device
+
+    def draw(population: int, per_minibatch: int) -> torch.Tensor:
+        epochs = math.ceil(count * per_minibatch / population)
+        orders = [torch.randperm(population, device=device) for _ in range(epochs if reshuffle else 1)]
+        return torch.cat(orders if reshuffle else orders * epochs)[: count * per_minibatch].view(count, -1)
+
+    if LOWER_BIDS not in rows:
+        return draw(len(rows), size).unbind()
+    ends = (rows[LOWER_BIDS] == 0).nonzero()[:, 0] + 1
+    lengths = ends.diff(prepend=ends.new_zeros(1))
+    indices = []
+    for conflicts in draw(len(ends), math.ceil(size * len(ends) / len(rows))):
+        offsets = (ends[conflicts] - lengths[conflicts].cumsum(0)).repeat_interleave(lengths[conflicts])
+        indices.append(offsets + torch.arange(len(offsets), device=device))
+    return indices
 
 
 def _valid_rows(batch: Any) -> int:

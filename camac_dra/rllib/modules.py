@@ -41,14 +41,14 @@ from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.layers import linear
 from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
-from camac_dra.rllib.distributions import Categorical
-from camac_dra.rllib.episodes import MASK, without_mask
+from camac_dra.rllib.distributions import Auction, Categorical
+from camac_dra.rllib.episodes import LOWER_BIDS, MASK, without_mask
 from camac_dra.rllib.scaling import make_scaler
 from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.model import ENTITY_MODELS
 
@@ -281,6 +281,31 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         }
 
 
+class BidderModule(TorchRLModule, ValueFunctionAPI):
+    """An RLModule for `PPOAuctions`, which maps each agent's observation to a score."""
+
+    def setup(self) -> None:
+        """Build the actor."""
+        config = network_config(self.model_config[NETWORK])
+        self.actor = _make_actor(self, config.with_value("training.algorithm", AUCTION_PPO))
+        self.action_dist_cls = Auction
+
+    def scores(self, batch: dict[str, Any]) -> torch.Tensor:
+        """Return the scores (rows,) of the batch's observations."""
+        return self.actor(batch[Columns.OBS])[0]
+
+    def _forward(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
+        bids = self.actor.head.to_environment(self.scores(batch).detach().cpu())
+        return {Columns.ACTIONS: torch.from_numpy(bids)[:, None]}
+
+    def _forward_train(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
+        return {Columns.ACTION_DIST_INPUTS: Auction.inputs(self.scores(batch), batch[LOWER_BIDS])}
+
+    def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:
+        """Return zeros (rows,): RLlib's PPO requires this method even without a critic."""
+        return batch[Columns.OBS].new_zeros(len(batch[Columns.OBS]))
+
+
 class QNetworkModule(DefaultDQNTorchRLModule):
     """An RLModule that runs the project's networks in RLlib's DQN.
 
@@ -395,4 +420,5 @@ MODULES: dict[Any, type[TorchRLModule]] = {
     DefaultAPPOTorchRLModule: NetworkModule,
     DefaultDQNTorchRLModule: QNetworkModule,
     DefaultSACTorchRLModule: SoftActorCriticModule,
+    BidderModule: BidderModule,
 }

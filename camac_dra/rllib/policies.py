@@ -16,6 +16,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
 from camac_dra.models.team import SHARED, PolicyMapping
+from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.connectors import (
     USE_RLLIB,
     Connectors,
@@ -26,12 +27,20 @@ from camac_dra.rllib.connectors import (
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import get_agent_modules
-from camac_dra.rllib.modules import MODULES, NETWORK, QNetworkModule, SoftActorCriticModule, network_config
+from camac_dra.rllib.modules import (
+    MODULES,
+    NETWORK,
+    BidderModule,
+    QNetworkModule,
+    SoftActorCriticModule,
+    network_config,
+)
 from camac_dra.rllib.wrappers import get_environment_config
 from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 SHARINGS = (SHARED, "by_group", "per_agent")
 MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant
@@ -112,7 +121,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
 def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
     """Return the environment settings and connectors of one of the env runners that collect samples."""
     group = algorithm.env_runner_group
-    if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner):
+    if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner, AuctionEnvRunner):
         raise CapabilityError(
             "env_runner_cls: checkpoints do not support the custom env runner "
             f"{group.env_runner_cls.__name__}. Instead, {USE_RLLIB}"
@@ -215,6 +224,8 @@ def _make_checkpoint_config(problem: EnvironmentConfig, module: Any, *, scales: 
     training: dict[str, Any] = {"normalize_observations": scales}
     if isinstance(module, QNetworkModule):  # Q-values do not define an action distribution
         training |= {"trainer": "rllib", "algorithm": "DQN"}
+    if isinstance(module, BidderModule):
+        training |= {"trainer": "rllib", "algorithm": AUCTION_PPO}
     settings = {
         "environment": problem.model_dump(exclude_unset=True),
         "model": network,

@@ -32,6 +32,7 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
+from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
@@ -46,12 +47,13 @@ from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
-from camac_dra.training.metrics import Counters
+from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.monitors import ExperienceMonitor
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import RLLIB_TYPES, Config
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 # The project's metric names, mapped to RLlib's
 _METRIC_KEYS = {
@@ -96,9 +98,11 @@ class RunEnvironment(RLlibEnvironment):
         self.core.set_deferral_price(run.training.deferral_price)
 
     @staticmethod
-    def vectorized(config: Mapping[str, Any], num_envs: int, seed: int) -> VectorMultiAgentEnvironment:
+    def vectorized(
+        config: Mapping[str, Any], num_envs: int, seed: int, **options: Any
+    ) -> VectorMultiAgentEnvironment:
         """Return the run's vector environment, which may be a third-party one."""
-        return vector_factory(config["run"])(num_envs, seed)
+        return vector_factory(config["run"])(num_envs, seed, **options)
 
 
 class EpisodeMeasures(RLlibCallback):
@@ -204,7 +208,7 @@ class RLlibTraining:
             for policy, learner_results in result.get("learners", {}).items()
             if policy in self.team.policies
         }
-        return {**result, "learners": learners}
+        return {**result, "learners": learners, CONFLICTS: runner_results.get(CONFLICTS, {})}
 
     def joint_policy(self) -> JointPolicy:
         """Return a snapshot of the current policies for inference."""
@@ -338,14 +342,17 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     config.training(lr=rates, entropy_coeff=entropy_schedule, vf_loss_coeff=VALUE_WEIGHT)
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
-    if training.algorithm != "PPO":
+    if not isinstance(config, PPOConfig):
         config.env_runners(rollout_fragment_length=steps)
         config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
         return config
     # Arrays count agent-steps.
     rows = total_envs * steps * (1 if model.recurrent_size else len(team.agent_ids))
     rows //= max(1, training.num_learners)
-    config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
+    if isinstance(config, PPOAuctions):
+        config.training(rollouts_per_problem=training.rollouts_per_problem)
+    else:
+        config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
     config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))
     config.training(num_epochs=training.num_epochs or 4)
     return config
@@ -397,6 +404,7 @@ def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float)
 
 _CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
     "PPO": PPOArrays,
+    AUCTION_PPO: PPOAuctions,
     "APPO": APPOArrays,
     "IMPALA": IMPALAArrays,
     "DQN": DQNConfig,

@@ -18,6 +18,7 @@ from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from camac_dra.models.actor import Actor
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
+from camac_dra.rllib.auction_episodes import AuctionEpisodes
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, agents_by_module, without_mask
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
@@ -171,10 +172,12 @@ def _apply_moments(module: MultiRLModule, moments: dict[str, RunningMoments]) ->
 def _iter_observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
     """Yield each module id with the observations (rows, *shape) of its agents."""
     for episode in samples:
-        if isinstance(episode, ArrayEpisodes):
+        if isinstance(episode, AuctionEpisodes):
+            yield episode.module, episode.columns[Columns.OBS]
+        elif isinstance(episode, ArrayEpisodes):
             observations = episode.columns[Columns.OBS][:-1]  # (T, B, N, *shape)
             for name, agents in agents_by_module(episode.modules):
                 yield name, observations[:, :, agents][episode.columns[ACTIVE][:, :, agents]]
-            continue
-        for single in episode.agent_episodes.values():
-            yield single.module_id, np.asarray(without_mask(single.get_observations()), np.float32)
+        else:
+            for single in episode.agent_episodes.values():
+                yield single.module_id, np.asarray(without_mask(single.get_observations()), np.float32)

@@ -24,3 +24,36 @@ class Shop:
     def position(self) -> np.ndarray:
         """The index (J,) of each operation on its order's route."""
         return np.arange(len(self.order)) - np.searchsorted(self.order, self.order)
+
+    @property
+    def lower_bound(self) -> float:
+        """The longest order, or a machine's load plus the least work before and after it, if that is more."""
+        totals = np.bincount(self.order, self.time)
+        tail = np.cumsum(totals)[self.order] - np.cumsum(self.time)
+        head = totals[self.order] - tail - self.time
+        margins = np.full((len(self.machines), 2), np.inf)
+        np.minimum.at(margins, self.machine, np.column_stack([head, tail]))
+        return float(max(totals.max(), (np.bincount(self.machine, self.time) + margins.sum(axis=1)).max()))
+
+    @property
+    def reference(self) -> float:
+        """The makespan from which gaps are measured: the best known one, or else the lower bound."""
+        return self.best_known or self.lower_bound
+
+
+@dataclass(frozen=True)
+class Schedule:
+    """The times at which a shop's operations ran."""
+
+    shop: Shop
+    spans: np.ndarray  # (J, 2) each operation's start and end
+
+    @property
+    def makespan(self) -> float:
+        """The end of the last operation."""
+        return float(self.spans.max())
+
+    @property
+    def gap(self) -> float:
+        """The makespan's relative excess over `Shop.reference`."""
+        return self.makespan / self.shop.reference - 1.0

@@ -9,6 +9,7 @@ from functools import partial
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import pool_capacities
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.factory import warn_unused_settings
@@ -26,7 +27,7 @@ from camac_dra.utils.schema.base import shown
 logger = logging.getLogger(__name__)
 
 
-def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvironment]:
+def vector_factory(config: Config) -> Callable[..., VectorMultiAgentEnvironment]:
     """Return a function ``factory(num_envs, seed)`` that builds the configured vector environment.
 
     The factory is sent to remote env runners, together with any callable ``reward_fn``.
@@ -90,12 +91,31 @@ def check_training_setup(
         _check_summed_rewards(configured, learner)
         task_for(configured, probe=False).check_env(env)
         env.close()
-    if differing := teams[0].differences(teams[-1]):
+    differing = teams[0].differences(teams[-1])
+    if dynamics_class(config.environment).data_sizes(config.environment):
+        _check_size_independence(config)
+        differing = {name: text for name, text in differing.items() if name not in ("agents", "resources")}
+    if differing:
         raise ConfigurationError(
             "environment.dynamics: evaluation must use the same agents, resources, observations and actions "
             f"as training, but these differ: {'; '.join(differing.values())}"
         )
     return teams[0]
+
+
+def _check_size_independence(config: Config) -> None:
+    """Reject a policy that could act only for the agents and resources of training."""
+    needed = {
+        "environment.observation_type": "field",
+        "training.policies": "shared",
+        "model.recurrent_size": None,
+    }
+    for path, value in needed.items():
+        if config.value_at(path) != value:
+            raise ConfigurationError(
+                f"{path}: must be {shown(value)}, because the scenario's data decide the number of agents, "
+                f"got {shown(config.value_at(path))}"
+            )
 
 
 def _warn_of_other_algorithms_settings(config: Config, learner: type[Learner]) -> None:

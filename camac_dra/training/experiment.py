@@ -12,6 +12,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from camac_dra.environment.dynamics_api import fit_run_to_data
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import describe_trace_costs
 from camac_dra.models.checkpoints import (
@@ -31,7 +32,7 @@ from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
-from camac_dra.training.evaluation.overview import write_reference, write_verdict
+from camac_dra.training.evaluation.overview import write_references, write_verdicts
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.global_generators import seed_global_generators
@@ -150,6 +151,7 @@ class Experiment:
             OutputError: the folder cannot be written, or the disk is full.
         """
         options = options or SessionOptions()
+        config = fit_run_to_data(config)
         _check_setup(config, options)
         run = RunDirectory.create(config)
         try:
@@ -286,6 +288,7 @@ class Experiment:
         *,
         learning: RequestPolicy | None = None,
         background: BaselineProcess | None = None,
+        appendix: Sequence[PageSection] = (),
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
 
@@ -298,6 +301,7 @@ class Experiment:
             learning: the policy to evaluate with online learning. By default, it is built from the
                 checkpoint.
             background: the process that `baselines_in_background` started for this run, if any.
+            appendix: further sections of the report.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
@@ -308,14 +312,15 @@ class Experiment:
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))
         if self.config.training.report:
-            self.write_report(policy, comparison)
+            self.write_report(policy, comparison, appendix)
             with closing(EventWriter(self.run.path)) as events:
                 events.add_text("report", render_as_text(comparison.table()))
         self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
-        if (verdict := comparison.verdict) is not None:
-            write_verdict(verdict, self.run.path)
+        if verdicts := comparison.verdicts:
+            write_verdicts(verdicts, self.run.path)
             steps = [0, self.algorithm.counters.env_steps]
-            write_reference(self.loop.task, verdict.rival, self.run.path, steps, background)
+            rivals = [verdict.rival for verdict in verdicts]
+            write_references(self.loop.task, rivals, self.run.path, steps, background)
         return comparison
 
     def write_report(

@@ -125,6 +125,7 @@ def _to_float(name: str, value: Any) -> float:
     raise ConfigurationError(f"metric {name!r} must be a number, got {value!r}")
 
 
+CONFLICTS = "conflicts"  # key of an iteration's result: the metrics of RLlib's `ConflictResolution`
 LAG = "off_policy_lag"  # mean lag of the sampling weights, in updates
 LEARNER_METRICS = (  # the update metrics that are logged as curves
     *("loss", "policy_loss", "value_loss", "entropy", "explained_variance", "kl_from_sampling"),
@@ -322,6 +323,14 @@ def iteration_row(
     row |= mean_episode_metrics(episodes)
     _log.debug("Iteration: %s", row)
     return row
+
+
+def conflict_scalars(result: Mapping[str, Any]) -> Row:
+    """Return an iteration's `CONFLICTS` by TensorBoard tag, with ``gave_way`` averaged over the agents."""
+    return {
+        f"{CONFLICTS}/{name}": float(np.mean([*value.values()]) if isinstance(value, Mapping) else value)
+        for name, value in result.get(CONFLICTS, {}).items()
+    }
 
 
 # Per-policy and per-agent breakdowns

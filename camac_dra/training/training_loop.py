@@ -25,6 +25,7 @@ from camac_dra.training.metrics import (
     TrainingHistory,
     agent_breakdown,
     breakdown_scalars,
+    conflict_scalars,
     iteration_row,
     policy_breakdown,
     training_score,
@@ -192,6 +193,8 @@ class TrainingLoop:
         self._display.begin(self._title(), counters.env_steps, self._total)
         try:
             with time_limit(math.inf) as self._limit, StopRequest(self._on_stop_signal) as stop:
+                if not counters.iterations:
+                    self._events.add_scalars(self._preview(0), 0)
                 status = self.train(lambda: self._ended(stop))
                 needs_evaluation = status is not Status.INTERRUPTED and self._current_score() is None
                 if needs_evaluation and not self._try_evaluate():
@@ -328,6 +331,7 @@ class TrainingLoop:
             | {"timing/agent_steps_per_second": rate}
             | ({} if score is None else {TRAINING_REWARD: score})
             | self._record_breakdown(result)
+            | conflict_scalars(result)
             | self._preview(before["env_steps"]),
             counters["env_steps"],
         )

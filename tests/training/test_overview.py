@@ -39,7 +39,8 @@ def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch
         experiment.evaluate_against_baselines(["fair_share"])
     steps = event_steps(run)
     assert min(steps) == SCORE
-    assert len(set(steps[SCORE])) == len(steps[SCORE]) == 10
+    assert len(set(steps[SCORE])) == len(steps[SCORE]) == 11
+    assert steps[SCORE][0] == 0
     assert len(steps["evaluation/score"]) == 2
     reference = EventAccumulator(str(run / "best_rule_fair_share")).Reload().Scalars(SCORE)
     rule = evaluate(make_heuristic("fair_share", config), config, 1, selection_seed(config))

@@ -47,7 +47,9 @@ def open_plant(
         _check_eviction(path, shadow)
     prices = None if price_file is None else _open_prices(price_file, path, environment)
     if path is None:
-        return SimulatedPlant(environment, seed)
+        simulated = SimulatedPlant(environment, seed)
+        simulated.env.records_steps = False
+        return simulated
     is_builtin = ":" in path
     plant = (
         _open_builtin_plant(path, environment, interval, evict)

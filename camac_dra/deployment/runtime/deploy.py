@@ -21,6 +21,7 @@ from camac_dra.deployment.runtime.agent_actor import BatchPolicy
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
+from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
@@ -39,7 +40,7 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.file_handler import StrPath, writable_directory
 from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.shipping import data_files
 
 _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
@@ -87,11 +88,11 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
-    _check_deployable(config)
+    check_deployable(config)
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
-    steps = config.environment.held_out().max_episode_length if request.steps is None else request.steps
+    steps = _deployed_problem(config).max_episode_length if request.steps is None else request.steps
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
@@ -134,11 +135,27 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     failure = next(iter(failures), None)
     simulated = request.plant is None
     return Deployed(
-        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated, learned, grants
+        summary,
+        stop.signal_number,
+        deployment.problems,
+        failure,
+        report.figures,
+        simulated,
+        learned,
+        grants,
+        next(iter(plant.env.schedules), None),
     )
 
 
-def _check_deployable(config: Config) -> None:
+def _deployed_problem(config: Config) -> EnvironmentConfig:
+    """Return the problem of the first held-out episode."""
+    held_out = config.environment.held_out()
+    ((problem, _),) = dynamics_class(held_out).evaluation_batches(held_out, 1)
+    return fit_to_data(problem)
+
+
+def check_deployable(config: Config) -> None:
+    """Raise `CapabilityError` if the configured agents cannot run as actors."""
     if config.environment.factory is not None:
         raise CapabilityError(
             "environment.factory: deploy supports only the built-in allocation environment, got "
@@ -165,7 +182,7 @@ def _connect(
         stack.enter_context(_plant_lock(None if options.shadow else request.plant))
     plant = open_plant(
         request.plant,
-        config.environment.held_out(),
+        _deployed_problem(config),
         _get_seed(config, request),
         options.interval,
         shadow=options.shadow,
@@ -202,7 +219,7 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
     """
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
-    policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
+    policy = load_policy_for(request.checkpoint, _deployed_problem(config), trust=request.trust or config)
     policy.action_mode = request.action_mode or policy.action_mode
     policy.seed(_get_seed(config, request))
     if request.learn and not learns_online(policy):

@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, format_summary, summary_lines
+from camac_dra.tables.shop import Schedule
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,
@@ -61,6 +62,7 @@ class Deployed:
     simulated: bool = True  # whether there was no real plant
     learned: LearningResult | None = None  # None: the agents were frozen
     grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
+    schedule: Schedule | None = None  # of the last job shop that was finished
 
     @property
     def finished(self) -> bool:
@@ -91,6 +93,15 @@ class Deployed:
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
         return PageTable("Totals over all decisions", ("metric", "value"), [*lines.items()])
+
+    def section(self) -> PageSection:
+        """Return the deployment's section of a training run's report."""
+        paragraphs = self.problem_lines()
+        if self.learned is not None:
+            saved = f"They are saved in {self.learned.checkpoint}"
+            paragraphs.insert(0, f"{saved}; pass it as --checkpoint to evaluate or deploy.")
+        heading = f"The agents made {self.summary.decisions:,} decisions as Ray actors"
+        return PageSection(heading, paragraphs, table=self.metrics_table())
 
     def page(self, title: str, again: str, configuration: str) -> Page:
         """Return the deployment's HTML report.

@@ -48,32 +48,46 @@ def whole(
     The lowest arrival rank goes first, and ties go to the lower index. Without `order`, agents are served by
     index. An agent whose request does not fit the remaining capacity is skipped.
     """
-    num_envs, num_agents, num_resources = requests.shape
-    left = np.broadcast_to(capacity, (num_envs, groups.num_groups, num_resources)) * (
-        1.0 + _FULL
-    )  # (B, K, R)
-    grants = np.zeros_like(requests)
-    rows = np.arange(num_envs)
-    members = groups.members.T  # (N, K)
-    ranks = np.zeros((num_envs, num_agents)) if order is None else order  # (B, N)
-    waiting = over_resources(np.maximum, requests)[..., 0] > 0.0  # (B, N)
-    batch_size = 1
-    while True:
-        # A request that does not fit now never will. Filtering after every agent would cost more than
-        # serving, so the batch size doubles in each round.
-        waiting &= over_resources(np.logical_and, requests <= groups.min_or_default(left, np.inf))[..., 0]
-        if not waiting.any():
-            return grants
-        key = np.where(waiting, ranks, np.inf)  # (B, N)
-        # Often only one request fits, and argmin is much faster than sorting.
-        line = key.argmin(axis=1)[:, None] if batch_size == 1 else np.argsort(key, axis=1, kind="stable")
-        for agent in line[:, :batch_size].T:  # (B,)
-            taken = requests[rows, agent][:, None] * members[agent][..., None]  # (B, K, R)
-            fits = waiting[rows, agent] & (taken <= left).all(axis=(1, 2))  # (B,)
-            left = left - taken * fits[:, None, None]
-            grants[rows, agent] += requests[rows, agent] * fits[:, None]
-            waiting[rows, agent] = False
-        batch_size *= 2
+    envs, agents = requesters(requests)
+    if order is not None:
+        line = np.lexsort((np.broadcast_to(order, requests.shape[:2])[envs, agents], envs))
+        agents = agents[line]
+    return _serve_whole(requests, capacity, groups, envs, agents)
+
+
+def requesters(requests: FloatArray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the environment and the agent, (Q,) each, of every request (B, N, R) that is not all zero."""
+    totals = requests.reshape(-1, requests.shape[2]) @ np.ones(requests.shape[2])
+    return np.divmod(np.flatnonzero(totals > 0.0), requests.shape[1])
+
+
+def _serve_whole(
+    requests: FloatArray, capacity: FloatArray, groups: Groups, envs: np.ndarray, agents: np.ndarray
+) -> FloatArray:
+    """Grant the Q listed requests in turn, each if it still fits. ``envs`` must be sorted."""
+    left = np.broadcast_to(capacity, (len(requests), groups.num_groups, requests.shape[2])) * (1.0 + _FULL)
+    grants = np.zeros(requests.shape)
+    num_turns = 1
+    while len(envs):
+        amounts = requests[envs, agents]  # (Q, R)
+        counts = np.bincount(envs)
+        firsts = np.cumsum(counts) - counts
+        is_open = np.ones(len(envs), bool)
+        for turn in range(min(num_turns, counts.max())):
+            rows = firsts[counts > turn] + turn
+            is_open[rows] = False
+            taken = amounts[rows, None] * groups.members.T[agents[rows], :, None]  # (rows, K, R)
+            fits = (taken <= left[envs[rows]]).all(axis=(1, 2))
+            rows = rows[fits]
+            left[envs[rows]] -= taken[fits]
+            grants[envs[rows], agents[rows]] = amounts[rows]
+        # A request that does not fit now never will. Filtering after every turn would cost more than
+        # serving, so the number of turns doubles in each round.
+        room = np.broadcast_to(groups.min_or_default(left, np.inf), requests.shape)
+        is_open &= over_resources(np.logical_and, (amounts <= room[envs, agents])[None]).ravel()
+        envs, agents = envs[is_open], agents[is_open]
+        num_turns *= 2
+    return grants
 
 
 def highest_bid(
@@ -95,15 +109,20 @@ def highest_bid(
 
     Ties go to the lowest arrival rank in `order`, and then to the lowest agent index.
     """
-    scale = requests.max(axis=1, keepdims=True) if most is None else most
-    parts = np.divide(requests, scale, out=np.zeros_like(requests), where=scale > 0.0)
-    bids = np.round(over_resources(np.maximum, parts)[..., 0], 9)  # (B, N) rounding keeps equal levels tied
-    ranks = -bids
-    if order is not None:
-        line = np.lexsort((order, ranks), axis=1)
-        np.put_along_axis(ranks, line, np.arange(ranks.shape[1], dtype=np.float64)[None], axis=1)
-    requested = requests if most is None else most * (bids > 0.0)[..., None]
-    return whole(requested, capacity, groups, order=ranks)
+    envs, agents = requesters(requests)
+    if most is None:
+        scale = requests.max(axis=1)[envs]  # (Q, R)
+    else:
+        most = np.broadcast_to(most, requests.shape)
+        scale = most[envs, agents]
+    parts = requests[envs, agents] / np.where(scale > 0.0, scale, np.inf)
+    bids = np.round(over_resources(np.maximum, parts[None]).ravel(), 9)  # rounding keeps equal levels tied
+    ties = () if order is None else (np.broadcast_to(order, requests.shape[:2])[envs, agents],)
+    line = np.lexsort((*ties, -bids, envs))
+    if most is None:
+        return _serve_whole(requests, capacity, groups, envs[line], agents[line])
+    line = line[bids[line] > 0.0]
+    return _serve_whole(most, capacity, groups, envs[line], agents[line])
 
 
 def in_whole_units(

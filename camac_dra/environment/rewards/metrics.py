@@ -83,8 +83,12 @@ def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> 
 class Totals:
     """Running totals for the current episodes, kept per agent (B, N, R) or per capacity group (B, K, R)."""
 
-    def __init__(self, cells: tuple[int, int, int], num_groups: int) -> None:
-        """Start all sums at zero; ``cells`` is the shape (B, N, R)."""
+    def __init__(self, cells: tuple[int, int, int], num_groups: int, *, auctions: bool = False) -> None:
+        """Start all sums at zero; ``cells`` is the shape (B, N, R).
+
+        In ``auctions``, a request of any size is a bid for the agent's maximum request.
+        """
+        self._auctions = auctions
         num_envs, agents, resources = cells
         self.demanded, self.served, self.lost, self.granted, self.paid, self.waiting = np.zeros((6, *cells))
         self.requested = np.zeros(cells)  # requests before any agreement; for bids, the cleared quantities
@@ -102,8 +106,10 @@ class Totals:
         self.lost += outcome.lost
         self.waiting += outcome.waiting
         self.granted += resolution.grants
-        self.requested += step_outcome.intended if step_outcome.intended.ndim == 3 else step_outcome.requests
-        self.paid += state.price * resolution.grants
+        requested = step_outcome.intended if step_outcome.intended.ndim == 3 else step_outcome.requests
+        self.requested += state.offer.most * (requested > 0.0) if self._auctions else requested
+        if np.any(state.price):
+            self.paid += state.price * resolution.grants
         self.capacity += state.capacity
         self.conflicts += resolution.overload > CONFLICT_TOLERANCE
         self.efficiency += values

@@ -26,7 +26,7 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios import shop_floor
-from camac_dra.environment.scenarios.shop_floor import entries
+from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -148,6 +148,7 @@ class Manufacturing(Dynamics):
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
     num_features = 10
+    next_step = ("For shorter makespans and shops of any size, train the job shop", "--config job_shop")
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given.
@@ -170,6 +171,15 @@ class Manufacturing(Dynamics):
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect unless orders is set")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
+        operations = self.num_agents * self.num_resources
+        if self._orders is not None:
+            operations = np.count_nonzero(self._orders["times"], axis=(1, 2)).max()
+        if operations > self.episode_length:
+            warn_once(
+                f"environment.max_episode_length: {self.episode_length} steps may not start all {operations} "
+                f"operations, which makes the makespan far too long. Set it to {operations}, or use --config "
+                "job_shop, where the orders decide the length"
+            )
         self._initial_floor: World  # the initial floor
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
@@ -219,7 +229,7 @@ class Manufacturing(Dynamics):
         mean = times.sum(axis=(1, 2)) / total  # (B,)
         best = shop_floor.remaining_time_bound(floor)  # (B,)
         share = exists / exists.sum(axis=1, keepdims=True)
-        near = np.zeros(self._at_next_machine(floor, exists).shape)
+        near = np.zeros(at_next_machine(floor, exists).shape)
         env_index, order, operation = np.nonzero(times[..., 1:])
         work_before = total_work[env_index, order] - floor["work"][env_index, order, operation + 1]
         near[env_index, order, route[env_index, order, operation + 1]] = np.exp(
@@ -247,8 +257,8 @@ class Manufacturing(Dynamics):
         idle = entries(world["free"], world["machine"]) <= clock  # (B, N)
         arrived = world["ready"] <= clock
         return Offer(
-            most=self._at_next_machine(world, left & idle),
-            pending=self._at_next_machine(world, left & arrived),
+            most=at_next_machine(world, left & idle),
+            pending=at_next_machine(world, left & arrived),
             order=~arrived * 1.0,
             features=self._features(world, left, arrived),
         )
@@ -276,9 +286,9 @@ class Manufacturing(Dynamics):
         after["near"][env_index, order, after["machine"][env_index, order]] = 0.0
         lost = (self._delay(after) - self._delay(world)) * world["rate"]  # (B, N)
         return after, Outcome(
-            demanded=self._at_next_machine(world, arrived & (world["ready"] > world["before"][:, None])),
-            served=self._at_next_machine(world, begins),
-            waiting=self._at_next_machine(world, arrived & ~begins),
+            demanded=at_next_machine(world, arrived & (world["ready"] > world["before"][:, None])),
+            served=at_next_machine(world, begins),
+            waiting=at_next_machine(world, arrived & ~begins),
             lost=np.broadcast_to(lost[..., None], grants.shape),
         )
 
@@ -295,7 +305,7 @@ class Manufacturing(Dynamics):
         earned = np.zeros(len(weights))
         for draw in draws:
             begins = entries(self._starts, floor["begun"]) == floor["clock"][:, None]  # (B, N)
-            grants.append(self._at_next_machine(floor, begins & (floor["left"] > 0.0)))
+            grants.append(at_next_machine(floor, begins & (floor["left"] > 0.0)))
             floor, outcome = self.settle(floor, draw, grants[-1])
             earned += objective.values(np.zeros(1), grants[-1], outcome).sum(axis=1)
         return Plan(np.stack(grants), earned)
@@ -312,15 +322,6 @@ class Manufacturing(Dynamics):
         late = np.maximum(done - world["due"], 0.0) * exists
         tardiness = late.sum(axis=1) / exists.sum(axis=1)
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
-
-    def _at_next_machine(self, world: World, mask: np.ndarray) -> np.ndarray:
-        """Return a one-hot encoding (B, N, M) of each order's next machine.
-
-        The encoding is all zeros for orders whose ``mask`` entry is False.
-        """
-        out = np.zeros(mask.size * self.num_resources)
-        out[np.arange(0, out.size, self.num_resources).reshape(mask.shape) + world["machine"]] = mask
-        return out.reshape(*mask.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
         """Return a lower bound on the final makespan or tardiness, given the decisions made so far.

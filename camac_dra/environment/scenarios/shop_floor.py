@@ -22,12 +22,9 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.environment.dynamics import World
-from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.errors import ConfigurationError, check_one_of
+from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
+from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-
-COLUMNS = ("instance", "order", "machine", "time")
-OPTIMAL = "optimal_start"  # optional column
 
 
 def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) -> dict[str, np.ndarray]:
@@ -41,45 +38,29 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         TraceError: the file is malformed, or names a machine that is not a resource.
         ConfigurationError: an instance is missing, or has more orders than there are agents.
     """
-    trace = Trace(path, COLUMNS, [OPTIMAL])
+    shops = read_shops(path, limited=False)
+    chosen = select_shops(shops, names, path)
+    try:
+        for shop in shops:
+            refuse_operations(path, shop, shop.time == 0.0, "time", "must be above 0")
+    except TraceError as error:
+        raise TraceError(f"{error} To allow times of 0, use --config job_shop") from None
     machines = problem.resource_ids
-    instance, order, machine = map(trace.text, COLUMNS[:3])
-    available = list(instance.unique())
-    for name in names or ():
-        check_one_of(
-            f"environment.dynamics.options.instances: each name (an instance in {path})",
-            name,
-            available,
-            ConfigurationError,
-        )
-    instance_index = pd.Index(names or available).get_indexer(instance)  # (J,)
-    chosen = instance_index >= 0
-    trace.refuse(chosen & ~machine.isin(machines), "machine", "must be a resource", machines)
-    values = {"times": trace.numbers("time"), "route": pd.Index(machines).get_indexer(machine)}
-    trace.refuse(values["times"] == 0.0, "time", "must be above 0")
-    if OPTIMAL in trace.columns:
-        values["starts"] = trace.numbers(OPTIMAL)
-    # Orders of an instance, and operations of an order, are numbered by first appearance.
-    order_id, _ = pd.factorize(instance.codes.astype(np.int64) * len(order.categories) + order.codes)
-    _, first = np.unique(order_id, return_index=True)
-    order_index = (
-        pd.Series(instance_index[first]).groupby(instance_index[first]).cumcount().to_numpy()[order_id]
-    )
-    step = pd.Series(order_id).groupby(order_id).cumcount().to_numpy()
-    if (excess := chosen & (order_index >= problem.num_agents)).any():
-        too_large = instance_index[excess.argmax()]
-        num_orders = order_index[instance_index == too_large].max() + 1
-        raise ConfigurationError(
-            f"environment.num_agents: must be at least {num_orders}, got {problem.num_agents}. Each order "
-            f"needs its own agent, and instance {(names or available)[too_large]!r} in {path} has "
-            f"{num_orders} orders"
-        )
-    tables = {}
-    for name, column in values.items():
-        tables[name] = np.zeros(
-            (len(names or available), problem.num_agents, step[chosen].max() + 1), column.dtype
-        )
-        tables[name][instance_index[chosen], order_index[chosen], step[chosen]] = column[chosen]
+    shape = (len(chosen), problem.num_agents, max(shop.position.max() for shop in chosen) + 1)
+    tables = {"times": np.zeros(shape), "route": np.zeros(shape, int)}
+    if chosen[0].optimal_start is not None:
+        tables["starts"] = np.zeros(shape)
+    for index, shop in enumerate(chosen):
+        route = pd.Index(machines).get_indexer(pd.Index(shop.machines))[shop.machine]
+        refuse_operations(path, shop, route < 0, "machine", "must be a resource", machines)
+        if (num_orders := len(shop.orders)) > problem.num_agents:
+            raise ConfigurationError(
+                f"environment.num_agents: must be at least {num_orders}, got {problem.num_agents}. Each "
+                f"order needs its own agent, and instance {shop.name!r} in {path} has {num_orders} orders"
+            )
+        columns = {"times": shop.time, "route": route, "starts": shop.optimal_start}
+        for name, table in tables.items():
+            table[index, shop.order, shop.position] = columns[name]
     return tables
 
 
@@ -103,6 +84,13 @@ def start_operations(floor: World, begins: np.ndarray) -> World:
 
     ``begins`` (B, N) is true for the selected orders.
     """
+    floor = begin_operations(floor, begins)
+    floor |= {"clock": _next_event_time(floor), "before": floor["clock"]}
+    return _after_failures(floor) if "failures" in floor else floor
+
+
+def begin_operations(floor: World, begins: np.ndarray) -> World:
+    """Start the next operation of each order in the mask ``begins`` (B, N), without advancing the clock."""
     env_index, order = np.nonzero(begins)
     machine = floor["machine"][env_index, order]
     time = floor["time"][env_index, order]
@@ -112,9 +100,15 @@ def start_operations(floor: World, begins: np.ndarray) -> World:
     ready[env_index, order] = free[env_index, machine] = floor["clock"][env_index] + time
     load[env_index, machine] -= time
     floor = {**floor, "begun": floor["begun"] + begins, "ready": ready, "free": free, "load": load}
-    floor |= _next_operations(floor)
-    floor |= {"clock": _next_event_time(floor), "before": floor["clock"]}
-    return _after_failures(floor) if "failures" in floor else floor
+    return floor | _next_operations(floor)
+
+
+def at_next_machine(floor: World, mask: np.ndarray) -> np.ndarray:
+    """Return a one-hot encoding (B, N, M) of the next machine of each order in ``mask`` (B, N)."""
+    encoding = np.zeros((mask.size, floor["free"].shape[1]))
+    orders = np.flatnonzero(mask)
+    encoding[orders, floor["machine"].take(orders)] = 1.0
+    return encoding.reshape(*mask.shape, -1)
 
 
 def remaining_time_bound(floor: World) -> np.ndarray:

@@ -185,7 +185,7 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
 
 
 def _work_order(jobs: Sequence[BaselineJob], results: dict[_Job, Result]) -> Iterator[BaselineJob]:
-    """Yield the optimum, the heuristics from last to first, and the validation of the best one.
+    """Yield the optimum, the heuristics from last to first, and the validation of the likely rivals.
 
     The parent works from first to last, so the two meet. The slowest heuristics tend to come last.
     ``results`` must be filled during the iteration.
@@ -197,6 +197,8 @@ def _work_order(jobs: Sequence[BaselineJob], results: dict[_Job, Result]) -> Ite
         yield BaselineJob(strongest(ledgers), validation=True)
     elif rows := [summarise([result], Reference(None)) for result in finished]:
         yield BaselineJob(best_simple_rule(rows).name, validation=True)
+    planners = (result for result in finished if result.schedules and result.decides == "centrally")
+    yield from (BaselineJob(planner.name, validation=True) for planner in planners)
 
 
 def _attempt(job: _Job, config: Config, log: LogCollector) -> _Delivery | None:

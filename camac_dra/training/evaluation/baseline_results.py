@@ -55,7 +55,7 @@ def run_baselines(
                 done[job] = baseline_result(job, config, background)
             except OutOfTimeError as error:
                 timed_out[job] = str(error)
-    reference = done.get(OPTIMUM) or Reference(None, unknown_because=timed_out[OPTIMUM])
+    reference = done.get(OPTIMUM) or Reference(None, unknown_because=timed_out.get(OPTIMUM))
     assert isinstance(reference, Reference)
     by_name = {job.name: result for job in jobs if isinstance(result := done.get(job), EvaluationResult)}
     return BaselineResults(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Literal
 
@@ -24,6 +24,7 @@ from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
+from camac_dra.tables.shop import Schedule
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.utils.errors import OracleError, OutOfTimeError
@@ -69,6 +70,7 @@ class EvaluationResult(Method):
 
     episodes: dict[str, np.ndarray]  # (E,) each: the metrics from `episode_measures`
     ledger: Ledger | None = None  # on a price trace: the accounts of every step
+    schedules: tuple[Schedule, ...] = ()  # in a job shop: one per episode
 
     @property
     def efficiency(self) -> np.ndarray:
@@ -127,8 +129,9 @@ def evaluate(
     preference: Mapping[str, float] | Sequence[float] | None = None,
     watch: StepCallback | None = None,
 ) -> EvaluationResult:
-    """Run the first ``num_episodes`` episodes after ``reset(seed)`` as one batch, and return their metrics.
+    """Run the first ``num_episodes`` episodes after ``reset(seed)``, and return their metrics.
 
+    They run as one batch, unless `Dynamics.evaluation_batches` splits them.
     The reported reward is the sum of the agents' rewards before credit assignment.
 
     Args:
@@ -153,17 +156,48 @@ def evaluate(
     section = section.with_value("agreement", None)  # a central planner needs no agreement
     is_observed = watch is not None or getattr(policy, "reads_observations", True)
     make_env = VectorEnvironment if is_observed else UnobservedEnvironment
-    env = make_env(section, num_episodes, agreement=agreement, autoreset=False)
-    if preference is not None:
-        env.set_preference(preference)
-    env.reset(seed)
-    _seed_actions(policy, seed)
-    policy.begin(env)
+    batches = dynamics_class(section).evaluation_batches(section, num_episodes)
     episodes: list[dict[str, float]] = []
-    bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
+    schedules: list[Schedule] = []
+    for index, (problem, size) in enumerate(batches):
+        env = make_env(problem, size, agreement=agreement, autoreset=False)
+        env.records_steps = False
+        if preference is not None:
+            env.set_preference(preference)
+        env.reset(_batch_seed(seed, index))
+        _seed_actions(policy, seed)
+        policy.begin(env)
+        bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
+        for share in _play(policy, env, watch, bookkeeper):
+            advance_stage((index + share) / len(batches))
+        episodes += env.measures()
+        schedules += env.schedules
+    measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
+    _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
+    return EvaluationResult(
+        name=policy.name,
+        episodes=measures,
+        ledger=None if bookkeeper is None else bookkeeper.ledger(),
+        schedules=tuple(schedules),
+        told=getattr(policy, "told", None),
+        figures=tuple(env.dynamics.figures(env.state.world)),
+        description=getattr(policy, "description", ""),
+        **_communication_stats(policy, env),
+    )
+
+
+def _batch_seed(seed: int, index: int) -> int:
+    """Return ``seed`` for the first batch, and for later ones a seed that no setting can name."""
+    return seed + (index << 32) if index else seed
+
+
+def _play(
+    policy: RequestPolicy, env: VectorEnvironment, watch: StepCallback | None, bookkeeper: Bookkeeper | None
+) -> Iterator[float]:
+    """Play the running episodes to their end, and yield the finished share from time to time."""
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = StepBudget(math.ceil(env.episode_length / stride))
-    while not episodes:
+    while env.state.time < env.episode_length:
         with pace.step():
             for _ in range(min(stride, env.episode_length - env.state.time)):
                 before = env.state
@@ -174,20 +208,7 @@ def evaluate(
                     bookkeeper.add(before.price, result.info)
                 release_freed_memory(env.state.time)
                 check_time_left()
-        advance_stage(env.state.time / env.episode_length)
-        episodes = result.episodes
-    measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
-    _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
-    told = getattr(policy, "told", None)
-    return EvaluationResult(
-        name=policy.name,
-        episodes=measures,
-        ledger=None if bookkeeper is None else bookkeeper.ledger(),
-        told=told,
-        figures=tuple(env.dynamics.figures(env.state.world)),
-        description=getattr(policy, "description", ""),
-        **_communication_stats(policy, env),
-    )
+        yield env.state.time / env.episode_length
 
 
 def reference_points(

@@ -26,7 +26,12 @@ from camac_dra.utils.time_limit import time_limit
 
 GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
-_TAGS = {"score": f"{GROUP}/1_score", "cost": f"{GROUP}/2_cost", "lost_share": f"{GROUP}/3_lost_share"}
+_TAGS = {
+    "gap": f"{GROUP}/0_gap",
+    "score": f"{GROUP}/1_score",
+    "cost": f"{GROUP}/2_cost",
+    "lost_share": f"{GROUP}/3_lost_share",
+}
 _RIVAL_PREFIX = "best_rule_"
 _MIN_POINTS = 10  # per curve; previews are added if fewer evaluations are scheduled
 _PREVIEWS = 12
@@ -42,7 +47,8 @@ def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
     """Return whether to run an extra evaluation after this training iteration.
 
-    Extra evaluations add points to the TensorBoard overview curves if too few regular ones are scheduled.
+    Extra evaluations add points to the TensorBoard overview curves: one before training, at iteration 0, and
+    more if too few regular ones are scheduled.
 
     ``before`` and ``after`` are the environment step counts at the start and end of the iteration. ``total``
     is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
@@ -54,6 +60,8 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
         return False
     if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:
         return False
+    if iteration == 0:
+        return True
     if interval is not None and (
         iteration % interval == 0 or _MIN_POINTS * interval * (after - before) <= total
     ):
@@ -71,29 +79,40 @@ def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
     return {}
 
 
-def write_verdict(verdict: Verdict, folder: Path) -> None:
-    """Log the verdict as text in ``folder``.
+def write_verdicts(verdicts: Sequence[Verdict], folder: Path) -> None:
+    """Log the verdicts as text in ``folder``.
 
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
     with closing(EventWriter(folder)) as events:
-        events.add_text("verdict", verdict.text())
+        events.add_text("verdict", " ".join(verdict.text() for verdict in verdicts))
 
 
-def write_reference(
-    task: Task, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None = None
+def write_references(
+    task: Task,
+    rules: Sequence[str],
+    run: Path,
+    steps: Sequence[int],
+    background: BaselineProcess | None = None,
 ) -> None:
-    """Log the validation metrics of the baseline ``rule`` to TensorBoard, if the task provides them.
+    """Log the validation metrics of the baselines ``rules`` to TensorBoard, if the task provides them.
 
     The same results are logged at each of ``steps``, so they appear as horizontal reference lines next to the
-    training curves. The log is written to a subfolder of the run directory ``run``.
+    training curves. Each log is written to a subfolder of the run directory ``run``.
 
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
     for earlier in run.glob(f"{_RIVAL_PREFIX}*"):  # an earlier comparison may have had another rival
         shutil.rmtree(earlier, ignore_errors=True)
+    for rule in rules:
+        _write_reference(task, rule, run, steps, background)
+
+
+def _write_reference(
+    task: Task, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None
+) -> None:
     try:
         with time_limit(task.config.training.evaluation_time_limit):
             metrics = task.rival_metrics(rule, background)

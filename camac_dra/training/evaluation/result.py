@@ -31,6 +31,11 @@ class ComparisonResult(ABC):
     def verdict(self) -> Verdict | None:
         """The verdict on the evaluated policy, or None if it has no rival."""
 
+    @property
+    def verdicts(self) -> list[Verdict]:
+        """The `verdict`, if any, followed by those against further rivals."""
+        return [] if self.verdict is None else [self.verdict]
+
     @abstractmethod
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``."""

@@ -1,7 +1,4 @@
-"""Job shop schedules as a CSV file and a Gantt chart.
-
-A schedule is an array (J, 2) of start and end times, in the order of the shop's operations.
-"""
+"""Job shop schedules as a CSV file and a Gantt chart."""
 
 from __future__ import annotations
 
@@ -11,9 +8,7 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-import numpy as np
-
-from camac_dra.tables.shop import Shop
+from camac_dra.tables.shop import Schedule
 from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
 from camac_dra.utils.reporting.page.gantt import Gantt
@@ -22,9 +17,11 @@ from camac_dra.utils.reporting.reports import escape_csv_cell
 _HEADER = "policy,instance,order,machine,start,end\n"
 
 
-def gantt_chart(shop: Shop, schedules: Mapping[str, np.ndarray]) -> Gantt:
+def gantt_chart(schedules: Mapping[str, Schedule]) -> Gantt:
     """Return a chart of one shop's schedules, which are keyed by policy name."""
-    return Gantt("schedule", shop.name, shop.orders, shop.machines, shop.order, shop.machine, schedules)
+    shop = next(iter(schedules.values())).shop
+    spans = {policy: schedule.spans for policy, schedule in schedules.items()}
+    return Gantt("schedule", shop.name, shop.orders, shop.machines, shop.order, shop.machine, spans)
 
 
 def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:
@@ -46,9 +43,7 @@ def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:
             raise OutputError(f"--schedule: {error}") from error
 
 
-def write_schedules(
-    path: StrPath, shops: Sequence[Shop], schedules: Mapping[str, Sequence[np.ndarray]], chart: Gantt
-) -> Path:
+def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], chart: Gantt) -> Path:
     """Write the schedules as CSV and the chart beside them as SVG, and return the chart's path.
 
     ``schedules`` holds one schedule per shop for each policy. Times are exact. Names are quoted, and
@@ -63,8 +58,8 @@ def write_schedules(
     # Minimal quoting would leave semicolons and tabs bare, and spreadsheets may split cells at those.
     writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
     for policy, per_shop in schedules.items():
-        for shop, schedule in zip(shops, per_shop, strict=True):
-            writer.writerows(_rows(policy, shop, schedule))
+        for schedule in per_shop:
+            writer.writerows(_rows(policy, schedule))
     table = text.getvalue().encode(errors="replace")  # a shop may be named after an undecodable file name
     picture = chart.svg().encode()
     atomic_write_bytes(path, table)
@@ -72,8 +67,9 @@ def write_schedules(
     return _chart_path(path)
 
 
-def _rows(policy: str, shop: Shop, schedule: np.ndarray) -> Iterator[list[str | float]]:
-    for order, machine, times in zip(shop.order, shop.machine, schedule.astype(float).tolist(), strict=True):
+def _rows(policy: str, schedule: Schedule) -> Iterator[list[str | float]]:
+    shop = schedule.shop
+    for order, machine, times in zip(shop.order, shop.machine, schedule.spans.tolist(), strict=True):
         names = (policy, shop.name, shop.orders[order], shop.machines[machine])
         yield [*map(escape_csv_cell, names), *(int(time) if time.is_integer() else time for time in times)]
 

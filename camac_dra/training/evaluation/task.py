@@ -109,6 +109,14 @@ class Task(ABC):
     def describe_baselines(self, heuristics: Sequence[str]) -> str:
         """Return the phrase that follows ``Comparing with``."""
 
+    def describe_comparison(self, heuristics: Sequence[str]) -> str:
+        """Return the title of the final comparison's progress."""
+        episodes = self.config.training.evaluation_episodes
+        return (
+            f"Comparing with {self.describe_baselines(heuristics)} "
+            f"on {episodes} held-out episode{'s' * (episodes > 1)}"
+        )
+
     def heuristics(self) -> Mapping[str, type[Heuristic]]:
         """Return the heuristics that ``--heuristics`` may select, by name."""
         return {}

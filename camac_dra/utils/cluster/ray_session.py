@@ -37,7 +37,13 @@ CONNECT_SECONDS = 5.0
 # Ray's head speaks gRPC, so it answers the preface with a frame of this type (RFC 9113, section 3.4).
 HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HTTP2_SETTINGS = b"\x04"
-NOISY_LOGGERS = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.deprecation")
+NOISY_LOGGERS = (
+    "ray.rllib",
+    "ray.rllib.algorithms.algorithm_config",
+    "ray.rllib.algorithms.sac.sac",
+    "ray.tune",
+    "ray._common.deprecation",
+)
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes,
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import MAX_RETAINED_BYTES, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.schema import TWO_NAMES, Config
-from camac_dra.utils.schema.algorithms import spec_for
+from camac_dra.utils.schema.algorithms import AUCTION_PPO, spec_for
 from camac_dra.utils.schema.catalog import settings
 from camac_dra.utils.schema.model import ENTITY_MODELS
 from camac_dra.utils.time_limit import duration
@@ -267,6 +267,9 @@ def sampled(config: Config) -> tuple[int, int]:
     sizes = allocation_sizes(config.environment)
     steps = min(MAX_ROWS, MAX_OBSERVED_VALUES // sizes.observation) // sizes.agents
     default_total = min(32, max(1, steps // (length or 50)))
+    if training.algorithm == AUCTION_PPO:
+        problems = math.ceil(envs_per_worker(config, default_total) / training.rollouts_per_problem)
+        return problems * training.rollouts_per_problem, config.environment.max_episode_length
     undivided = training.num_envs or training.total_envs or default_total  # workers do not change the length
     return envs_per_worker(config, default_total), length or min(50, max(10, steps // undivided))
 

@@ -11,7 +11,13 @@ from typing import Any, Literal
 
 from pydantic import Field
 
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, spec_for
+from camac_dra.utils.schema.algorithms import (
+    ALGORITHM_SPECS,
+    AUCTION_PPO,
+    AUCTION_RULES,
+    algorithms_with,
+    spec_for,
+)
 from camac_dra.utils.schema.base import (
     ContradictionError,
     Count,
@@ -115,8 +121,10 @@ class Config(Section):
         """The name of the learning algorithm in use, such as ``dqn``.
 
         This is normally the value of ``model.type``. However, with RLlib's DQN or SAC, the result is ``dqn``
-        or ``sac``, even if ``model.type`` names a network architecture.
+        or ``sac``, even if ``model.type`` names a network architecture. Likewise, it may be ``AuctionPPO``.
         """
+        if self.training.algorithm == AUCTION_PPO:
+            return AUCTION_PPO
         rllib_types = RLLIB_TYPES if self.training.trainer == "rllib" else {}
         return rllib_types.get(self.training.algorithm, self.model.type)
 
@@ -153,7 +161,8 @@ class Config(Section):
             self._set("training.evaluation_interval", "auto")
         for path, needed in self._required_values().items() if built_in else ():
             if self.value_at(path) != needed and not self._is_default(path):
-                ignored[path] = self.without_effect(path, "model.type")
+                by_algorithm = path in spec_for(self.learns).required
+                ignored[path] = self.without_effect(path, "learns" if by_algorithm else "model.type")
             self._set(path, needed)
         if built_in and self.coordination.protocol != "none":
             self._factor_dqn_by_resource()
@@ -206,6 +215,8 @@ class Config(Section):
     def _required_values(self) -> Mapping[str, Any]:
         """Return the setting values that the chosen ``model.type`` requires, keyed by dotted path."""
         needed = required_settings(self.model.type)
+        if self.training.trainer == "rllib":
+            needed = {**needed, **spec_for(self.learns).required}
         if self.model.type == "market" and self.model.bidding in DEADLINE_MARKETS:
             return {**needed, "environment.observation_type": self.model.bidding}
         return needed
@@ -347,6 +358,8 @@ class Config(Section):
                 "model.type",
                 f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type",
             )
+        if algorithm == AUCTION_PPO:
+            yield from self._auction_contradictions()
         if algorithm == "SAC" and model.type not in ALGORITHM_SPECS:
             yield "model.type", f"must be sac with training.algorithm 'SAC', got {model.type!r}"
         if replays is not None and self.environment.factory is not None:
@@ -354,6 +367,22 @@ class Config(Section):
                 "training.algorithm",
                 f"must be PPO, APPO or IMPALA with environment.factory, got {algorithm!r}",
             )
+
+    def _auction_contradictions(self) -> Iterator[tuple[str, str]]:
+        needed = {
+            "environment.factory": None,
+            **{f"environment.{name}": value for name, value in AUCTION_RULES.items()},
+            "environment.agreement": None,
+            "coordination.protocol": "none",
+            "training.policies": "shared",
+            "model.recurrent_size": None,
+        }
+        for path, value in needed.items():
+            if (actual := self.value_at(path)) != value:
+                yield (
+                    path,
+                    f"must be {shown(value)} with training.algorithm {AUCTION_PPO!r}, got {shown(actual)}",
+                )
 
     def _bidding_contradictions(self) -> Iterator[tuple[str, str]]:
         environment = self.environment

@@ -52,7 +52,7 @@ class AlgorithmSpec:
     trades: bool = False
     extensible: bool = True
     standard_actor: bool = False
-    head: Literal["standard", "squashed", "deterministic", "bid"] = "standard"
+    head: Literal["standard", "squashed", "deterministic", "bid", "score"] = "standard"
     networks: float = 2.0
 
 
@@ -148,10 +148,23 @@ ALGORITHM_SPECS = {  # by ``model.type``
     ),
 }
 
+AUCTION_PPO = "AuctionPPO"
+AUCTION_RULES = {"mechanism": "highest_bid", "contention": 0.0}  # only the ranking of the bids may matter
+_RLLIB_SPECS = {  # by ``training.algorithm``, for those that this project's trainer lacks
+    AUCTION_PPO: AlgorithmSpec(
+        ALGORITHM_SPECS["actor_critic"].learner,  # it only checks the network before RLlib starts
+        required={"environment.action_type": "priority", "environment.credit": "individual"},
+        policy_loss=True,
+        fragments=False,
+        standard_actor=True,
+        head="score",
+    ),
+}
+
 
 def spec_for(kind: str) -> AlgorithmSpec:
-    """Return the row of a ``model.type``. A network's name or a dotted path gets PPO's row."""
-    return ALGORITHM_SPECS.get(kind, ALGORITHM_SPECS["actor_critic"])
+    """Return the row of a ``model.type`` or of `Config.learns`. Networks and dotted paths get PPO's row."""
+    return (ALGORITHM_SPECS | _RLLIB_SPECS).get(kind, ALGORITHM_SPECS["actor_critic"])
 
 
 def algorithms_with(trait: str) -> list[str]:

@@ -43,15 +43,17 @@ class If(Enum):
     FIRST_COME = "environment.mechanism", "is", "first_come"
     GRAPH_VIEW = "environment.observation_type", "is", "graph"
     NOT_FULL_VIEW = "environment.observation_type", "is not", "full"
-    LEVELS = "environment.action_type", "is not", "share", "continuous", "bids"
+    LEVELS = "environment.action_type", "is not", "share", "continuous", "bids", "priority"
     NO_BIDS = "environment.action_type", "is not", "bids"
     # The trainer
     RLLIB = "training.trainer", "is", "rllib"
     OWN_TRAINER = "training.trainer", "is", "own"
     GAE = "training.algorithm", "is", "PPO"
-    CLIPS = "training.algorithm", "is", "PPO", "APPO"
-    EPOCHS = "training.algorithm", "is", "PPO", "APPO", "IMPALA"
-    MINIBATCHES = "training.algorithm", "is", "PPO", "DQN", "SAC"
+    CLIPS = "training.algorithm", "is", "PPO", "AuctionPPO", "APPO"
+    EPOCHS = "training.algorithm", "is", "PPO", "AuctionPPO", "APPO", "IMPALA"
+    MINIBATCHES = "training.algorithm", "is", "PPO", "AuctionPPO", "DQN", "SAC"
+    AUCTIONS = "training.algorithm", "is", "AuctionPPO"
+    NO_AUCTIONS = "training.algorithm", "is not", "AuctionPPO"
     DIVIDED_ENVS = "training.num_envs", "is", None
     # The learner
     NOT_MARKET = "model.type", "is not", "market"

@@ -239,11 +239,12 @@ class EnvironmentConfig(ForeignProblem):
         "the graph is used.",
         If.GRAPH_VIEW,
     )
-    action_type: Literal["discrete", "multi_discrete", "share", "continuous", "bids"] = setting(
+    action_type: Literal["discrete", "multi_discrete", "share", "continuous", "bids", "priority"] = setting(
         "discrete",
         "Choose the action: one request level for all resources (discrete) or one per resource "
         "(multi_discrete); one real number for all resources (share, which is a bid under the highest_bid "
-        "mechanism) or one per resource (continuous); or an amount at each of several prices (bids).",
+        "mechanism) or one per resource (continuous); an amount at each of several prices (bids); or "
+        "one bid for the agent's whole maximum request (priority).",
     )
     action_size: Levels = setting(
         10, "Set the number of request levels between 0 and max_multiple.", If.LEVELS

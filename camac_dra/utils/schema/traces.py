@@ -32,6 +32,7 @@ KINDS: dict[str, str] = {
     "sessions": "camac_dra.environment.scenarios.smart_grid.sessions.SessionsDynamics",
     "cloud": "camac_dra.environment.scenarios.cloud.Cloud",
     "manufacturing": "camac_dra.environment.scenarios.manufacturing.Manufacturing",
+    "job_shop": "camac_dra.environment.scenarios.job_shop.dynamics.JobShop",
     "supply_chain": "camac_dra.environment.scenarios.supply_chain.SupplyChain",
     "edge": "camac_dra.environment.scenarios.edge.Edge",
     "iot": "camac_dra.environment.scenarios.iot.Iot",

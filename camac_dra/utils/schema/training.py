@@ -22,6 +22,7 @@ from camac_dra.utils.schema.base import (
 from camac_dra.utils.schema.conditions import If
 
 EVALUATION_INTERVAL = 20  # iterations; the default, and the shortest with ``auto``
+ROLLOUTS_PER_PROBLEM = 8
 
 
 class TrainingConfig(Section):
@@ -80,14 +81,24 @@ class TrainingConfig(Section):
         "Set the number of steps sampled from each environment per iteration. If null, it is 50, or fewer "
         "when there are many agents or in short runs with a replay buffer.",
         If.FRAGMENTS,
+        If.NO_AUCTIONS,
     )
     trainer: Literal["own", "rllib"] = setting(
         "own",
         "Choose between this project's algorithms (own; see model.type), which are faster, and RLlib's "
         "(rllib), which can learn in several processes.",
     )
-    algorithm: Literal["PPO", "APPO", "IMPALA", "DQN", "SAC"] = setting(
-        "PPO", "Choose the RLlib algorithm. APPO and IMPALA are asynchronous.", If.RLLIB
+    algorithm: Literal["PPO", "AuctionPPO", "APPO", "IMPALA", "DQN", "SAC"] = setting(
+        "PPO",
+        "Choose the RLlib algorithm. AuctionPPO is PPO on the winners of the highest_bid mechanism. APPO and "
+        "IMPALA are asynchronous.",
+        If.RLLIB,
+    )
+    rollouts_per_problem: Annotated[int, Field(ge=2)] = setting(
+        ROLLOUTS_PER_PROBLEM,
+        "Play each training problem this many times, and use the mean return as the baseline. Each worker's "
+        "environments are rounded up to a multiple of it.",
+        If.AUCTIONS,
     )
     num_learners: CountOrZero = setting(
         0,

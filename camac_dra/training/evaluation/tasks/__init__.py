@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.competitive import CompetitiveTask
 from camac_dra.training.evaluation.tasks.priced import PricedTask
+from camac_dra.training.evaluation.tasks.scheduling import SchedulingTask
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
@@ -24,6 +26,7 @@ KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
     CompetitiveTask: _is_competitive,
     ThirdPartyTask: lambda problem: problem.factory is not None,
     PricedTask: lambda problem: problem.held_out().dynamics.has_price_trace,
+    SchedulingTask: lambda problem: dynamics_class(problem).makes_schedules,
     AllocationTask: lambda problem: True,
 }
 """Each kind of problem with the test that recognises it. The first match wins."""

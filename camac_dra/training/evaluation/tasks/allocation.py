@@ -27,6 +27,7 @@ from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:
+    from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.allocation_result import Comparison
     from camac_dra.training.evaluation.competition import Champion
 
@@ -36,13 +37,15 @@ class AllocationTask(Task):
 
     has_previews = True
 
-    def make_env(self, num_envs: int, seed: int) -> VectorEnvironment:
-        """Return the environment with the configured agreement protocol and training rewards."""
+    def make_env(self, num_envs: int, seed: int, alike: int = 1) -> VectorEnvironment:
+        """Return the environment with the configured agreement protocol and training rewards.
+
+        Each episode runs in ``alike`` environments, or once for each member of a population.
+        """
         config = self.config
         training = config.training
-        # Members of a population run the same episodes.
-        members = training.population or 1
-        alike = 1 if num_envs % members else members
+        if training.population and not num_envs % training.population:
+            alike = training.population
         env = VectorEnvironment(config.environment, num_envs, seed, make_agreement(config), alike=alike)
         env.set_deferral_price(training.deferral_price)
         env.set_rewards_by_resource(bool(training.factored_credit))
@@ -86,7 +89,7 @@ class AllocationTask(Task):
         """
         from camac_dra.models.acting import JointPolicy
         from camac_dra.training.evaluation.savings import LEARNING, UNTRAINED
-        from camac_dra.training.online_learning import LearningPolicy, learns_online, untrained_policy
+        from camac_dra.training.online_learning import LearningPolicy, learns_online
 
         training = self.config.training
         episodes = training.evaluation_episodes
@@ -94,9 +97,8 @@ class AllocationTask(Task):
         seconds = training.evaluation_time_limit
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
-        untrained = untrained_policy(policy)
-        variants = [variant for variant in (policy, learning, untrained) if variant is not None]
-        expect_stages(len(variants) + len(self.baseline_jobs(heuristics)))
+        compares_untrained = isinstance(policy, JointPolicy) and self._compares_untrained(policy)
+        expect_stages(1 + (learning is not None) + compares_untrained + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
         results = [policy_result(PolicyJob(), policy, self.config, background)]
         left_out = {}
@@ -114,15 +116,19 @@ class AllocationTask(Task):
             if learning is not None:
                 add_variant(LEARNING, partial(evaluate, learning, self.config.held_out(), episodes, seed))
             baselines = run_baselines(self, heuristics, background)
-            if untrained is not None:
+            if compares_untrained:
                 job = PolicyJob(untrained=True)
                 add_variant(UNTRAINED, partial(policy_result, job, policy, self.config, background))
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
+        played = len(results[0].efficiency)
         return self._comparison_factory(results, baselines)(
-            rows, baselines.reference, episodes, seed, left_out | baselines.left_out, run, action_mode=mode
+            rows, baselines.reference, played, seed, left_out | baselines.left_out, run, action_mode=mode
         )
+
+    def _compares_untrained(self, policy: JointPolicy) -> bool:
+        return policy.forecasts
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -1,0 +1,86 @@
+"""The options ``--data`` and ``--schedule``: a scenario's own input, and a job shop's output."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from camac_dra.utils.command_line import path_option
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import Config
+
+DATA = {
+    "--data": path_option(
+        "FILE",
+        "Read the scenario's own input from this file. For job_shop, it holds the orders: a CSV or Excel "
+        "table with the columns order, machine and time, or an OR-Library or Taillard text file.",
+    )
+}
+SCHEDULE = {
+    "--schedule": path_option(
+        "FILE.csv", "Write the job shop's schedules to this file, and a Gantt chart to FILE.svg."
+    )
+}
+_OPTIONS = "environment.dynamics.options"
+
+
+def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *, trains: bool) -> Config:
+    """Return ``config`` with the file at ``path`` as its test data, and also as training data if it trains.
+
+    Raises:
+        ConfigurationError: the scenario takes no file, or an override sets a size that the data decide.
+        TraceError: the file is malformed or too large.
+    """
+    from camac_dra.environment.dynamics_api import fit_run_to_data
+
+    if path is not None:
+        config = _select_file(config, path, overrides, trains=trains)
+    played = config if trains else config.held_out()
+    fitted = fit_run_to_data(played)
+    for name in type(config.environment).model_fields:
+        setting = f"environment.{name}"
+        is_set = any(f"{override}.".startswith(f"{setting}.") for override in overrides)
+        if is_set and fitted.value_at(setting) != played.value_at(setting):
+            raise ConfigurationError(
+                f"--{setting}: cannot be set, because the scenario's data decide it. Use --data or {_OPTIONS}"
+            )
+    return fitted if trains else config
+
+
+def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, trains: bool) -> Config:
+    from camac_dra.environment.dynamics_api import dynamics_class
+
+    problem = config.environment
+    if trains and os.path.isfile(path):  # later commands may run in another folder
+        path = os.path.abspath(path)
+    if (selection := dynamics_class(problem).data_options(path)) is None:
+        raise ConfigurationError(
+            f"--data: {problem.factory or problem.dynamics.kind!r} takes its input from the environment "
+            "settings. To schedule your own orders, train with --config job_shop"
+        )
+    chosen, num_episodes = selection
+
+    def select(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+        """Apply the selection, but keep a filter, such as instances, that the command line sets."""
+        given = {name: options[name] for name in chosen if f"{prefix}.{name}" in overrides}
+        return {**options, **chosen, **{name: value for name, value in given.items() if not chosen[name]}}
+
+    options = select(problem.dynamics.options, _OPTIONS) if trains else dict(problem.dynamics.options)
+    options["evaluation"] = select(options.get("evaluation", {}), f"{_OPTIONS}.evaluation")
+    episodes = "training.evaluation_episodes"
+    config = config.with_value(_OPTIONS, options)
+    return config if episodes in overrides else config.with_value(episodes, num_episodes)
+
+
+def check_schedule_option(config: Config, path: str | None) -> None:
+    """Raise `ConfigurationError` or `OutputError` if ``--schedule`` could not be written to ``path``."""
+    if path is None:
+        return
+    from camac_dra.environment.dynamics_api import dynamics_class
+    from camac_dra.training.evaluation.schedules import check_schedule_path
+    from camac_dra.utils.shipping import data_files
+
+    if not dynamics_class(config.environment).makes_schedules:
+        raise ConfigurationError("--schedule: this problem makes no schedules. It needs --config job_shop")
+    check_schedule_path(path, data_files(config))

@@ -1,0 +1,83 @@
+"""The job shop's strongest dispatching rule and its central planner.
+
+Axes: B environments, N orders, L operations per order, M machines.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from camac_dra.environment.dynamics import World
+from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.scenarios.job_shop.events import is_waiting
+from camac_dra.environment.scenarios.job_shop.tabu_search import tabu_search
+from camac_dra.environment.scenarios.manufacturing import DispatchingRule
+from camac_dra.environment.scenarios.shop_floor import entries
+from camac_dra.environment.vector_environment import VectorEnvironment
+
+
+class FlowDueDate(DispatchingRule):
+    """The rule FDD/MWKR: the least work up to and including the next operation, per remaining work."""
+
+    name = "fdd_mwkr"
+    description = "the order with the lowest ratio of flow due date to remaining work first"
+
+    @staticmethod
+    def priority(floor: World) -> np.ndarray:
+        """Return 1 / (1 + ratio), which is finite for any times."""
+        total = floor["work"][..., 0] + floor["time"]
+        return np.divide(floor["left"], total, out=np.zeros_like(total), where=total > 0.0)
+
+
+class TabuPlanner(Heuristic):
+    """Plans every machine's sequence by tabu search, with the agents' information, and follows that plan.
+
+    Under uncertain times, the search continues from its plan whenever an operation ends.
+    """
+
+    name = "tabu"
+    description = "a central tabu search over whole schedules"
+    central = True
+
+    def begin(self, env: VectorEnvironment) -> None:
+        """Plan the shops."""
+        self._settings = self.field(env).settings
+        floor = env.state.world
+        self._ranks = np.zeros(floor["route"].shape, np.int64)  # (B, N, L + 1) positions in the plan
+        for index in range(env.num_envs):
+            self._plan(floor, index, step=0)
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Bid (B, N, M) for the waiting orders that are next in their machine's sequence."""
+        floor = env.state.world
+        if self._settings.sigma and env.state.time:
+            for index in range(env.num_envs):
+                self._plan(floor, index, env.state.time)
+        is_open = _is_open(floor["begun"], floor["length"], self._ranks.shape[2])
+        first = np.full(floor["free"].shape, self._ranks.size)  # (B, M) the rank of the next operation
+        cells = floor["route"] + env.num_resources * np.arange(env.num_envs)[:, None, None]
+        np.minimum.at(first.ravel(), cells[is_open], self._ranks[is_open])
+        is_next = entries(self._ranks, floor["begun"]) == entries(first, floor["machine"])
+        return env.state.offer.most * (is_next & is_waiting(floor))[..., None]
+
+    def _plan(self, floor: World, index: int, step: int) -> None:
+        """Rank the open operations of one shop."""
+        ranks = self._ranks[index]
+        is_open = _is_open(floor["begun"][index], floor["length"][index], ranks.shape[1])
+        sequence = tabu_search(
+            order=np.nonzero(is_open)[0],
+            machine=floor["route"][index][is_open],
+            time=floor["times"][index][is_open],
+            order_ready=floor["ready"][index],
+            machine_ready=floor["free"][index],
+            sequence=np.argsort(ranks[is_open]) if step else None,
+            moves=self._settings.replanning_moves if step else self._settings.tabu_moves,
+            seed=step,
+        )
+        ranks[is_open] = np.argsort(sequence)
+
+
+def _is_open(begun: np.ndarray, length: np.ndarray, width: int) -> np.ndarray:
+    """Return the mask (..., N, width) of the operations that have yet to start."""
+    steps = np.arange(width)
+    return (begun[..., None] <= steps) & (steps < length[..., None])

@@ -1,0 +1,178 @@
+"""A job shop of any size, in which orders bid for machines to minimise the makespan.
+
+A machine is auctioned when it is idle and an order waits for it. `events` describes the state and the clock.
+
+Axes: B environments, N orders, M machines, A auctions.
+"""
+
+from __future__ import annotations
+
+from typing import Any, ClassVar
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
+from camac_dra.environment.scenarios.job_shop import events
+from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
+from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders, find_bidders
+from camac_dra.environment.scenarios.job_shop.instances import (
+    Settings,
+    batches_of,
+    machine_names,
+    random_shop,
+)
+from camac_dra.environment.scenarios.job_shop.outlook import ShopView
+from camac_dra.environment.scenarios.manufacturing import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
+from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
+from camac_dra.environment.state import EnvironmentState
+from camac_dra.tables.shop import Schedule, Shop
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.base import Section
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+
+class JobShop(Dynamics):
+    """One agent per order and one resource per machine; the shops decide how many there are."""
+
+    Settings: ClassVar[type[Section]] = Settings
+    heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
+    num_features = len(FEATURES)
+    makes_schedules = True
+    next_step = (
+        "Next, schedule your own orders (a table of order,machine,time)",
+        "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
+    )
+
+    @classmethod
+    def data_sizes(cls, problem: EnvironmentConfig) -> dict[str, Any]:
+        """Make room for the largest shop. A single shop also names the agents and the resources."""
+        settings = cls.options_of(problem)
+        shops = settings.read()
+        sizes = [(len(shop.orders), len(shop.machines), len(shop.time)) for shop in shops]
+        sizes = sizes or [(orders, machines, orders * machines) for orders, machines in settings.shapes]
+        orders, machines, operations = map(max, zip(*sizes, strict=True))
+        is_named = len(shops) == 1
+        return {
+            "num_agents": orders,
+            "agent_names": list(shops[0].orders) if is_named else None,
+            "num_resources": machines,
+            "resource_limits": dict.fromkeys(shops[0].machines if is_named else machine_names(machines), 1.0),
+            "max_episode_length": operations,
+        }
+
+    @classmethod
+    def evaluation_batches(
+        cls, problem: EnvironmentConfig, num_episodes: int
+    ) -> list[tuple[EnvironmentConfig, int]]:
+        """Play each of a file's first ``num_episodes`` shops once."""
+        batches = []
+        for shops in batches_of(cls.options_of(problem).read()[:num_episodes]):
+            options = {**problem.dynamics.options, "instances": [shop.name for shop in shops]}
+            batches.append((problem.with_value("dynamics.options", options), len(shops)))
+        return batches or super().evaluation_batches(problem, num_episodes)
+
+    @classmethod
+    def data_options(cls, path: str) -> tuple[dict[str, Any], int]:
+        """Select all shops of a file."""
+        return {"orders": path, "instances": None}, len(Settings(orders=path).read())
+
+    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
+        """Read the orders, if a file is given; see `Settings.read`."""
+        super().__init__(problem, constraints, num_envs)
+        if constraints.num_groups > 1 or (constraints.capacity != 1.0).any():
+            raise ConfigurationError(
+                "environment.constraints: must define no groups in a job shop, where all orders share every "
+                "machine"
+            )
+        self._file = self.settings.read()
+        self._shops: list[Shop] = []  # of the running episodes
+
+    def begin(self, rng: np.random.Generator, episode: int) -> World:
+        """Start the file's next shops, or random ones of each shape in turn."""
+        self._shops = []
+        real_times = []
+        for number in range(episode * self.num_envs, (episode + 1) * self.num_envs):
+            self._shops.append(shop := self._shop(number, rng))
+            real_times.append(events.draw_real_times(shop.time, self.settings.sigma, rng))
+        floor = events.open_floor(self._shops, real_times, self.num_agents, self.num_resources)
+        mean = floor["mean"][:, None, None]
+        return floor | {
+            "best": np.array([shop.reference for shop in self._shops]),
+            "relative_times": floor["times"] / mean,
+            "relative_work": floor["work"] / mean,
+            "arrived": events.is_waiting(floor),
+        }
+
+    def _shop(self, number: int, rng: np.random.Generator) -> Shop:
+        if self._file:
+            return self._file[number % len(self._file)]
+        orders, machines = self.settings.shapes[number % len(self.settings.shapes)]
+        return random_shop(f"random_{number}", orders, machines, rng)
+
+    def draw(self, rng: np.random.Generator, time: int) -> None:
+        """Return None: the real times are drawn at reset."""
+
+    def offer(self, world: World, draw: None) -> Offer:
+        """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
+        bidders = find_bidders(_view(world), _auctions(world))
+        return Offer(at_next_machine(world, bidders), order=world["running"] * 1.0)
+
+    def features(self, state: EnvironmentState) -> np.ndarray:
+        """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
+        return describe_bidders(_view(state.world), _auctions(state.world))
+
+    def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
+        """Hand the machines to the winners, and advance to the next end of an operation.
+
+        Demand is measured in operations. When the last one ends, a share of it that equals the gap is lost.
+        """
+        assigned = events.assign_machines(world, entries(grants, world["machine"]) > FULL_GRANT)
+        after = events.run_to_next_end(assigned, self.settings.sigma)
+        waiting = events.is_waiting(after)
+        after["arrived"] = waiting & assigned["running"]
+        finishes = assigned["running"].any(axis=1) & ~(waiting | after["running"]).any(axis=1)  # (B,)
+        lost = np.zeros(grants.shape)
+        lost[finishes, :, 0] = world["length"][finishes] * self.figures(after)["gap"][finishes, None]
+        return after, Outcome(
+            demanded=at_next_machine(world, world["arrived"]),
+            served=at_next_machine(world, assigned["begun"] > world["begun"]),
+            waiting=at_next_machine(world, events.is_waiting(assigned)),
+            lost=lost,
+        )
+
+    def figures(self, world: World) -> dict[str, np.ndarray]:
+        """Return the makespan, and its relative excess over `Shop.reference`."""
+        return {"makespan": world["clock"], "gap": world["clock"] / world["best"] - 1.0}
+
+    def schedules(self, world: World) -> tuple[Schedule, ...]:
+        """Return the real start and end of every operation."""
+        schedules = []
+        for index, shop in enumerate(self._shops):
+            cells = index, shop.order, shop.position
+            start = world["starts"][cells]
+            schedules.append(Schedule(shop, np.column_stack([start, start + world["real_times"][cells]])))
+        return tuple(schedules)
+
+
+def _auctions(floor: World) -> np.ndarray:
+    """Return the environment and the machine (A, 2) of each idle machine for which an order waits."""
+    num_machines = floor["holder"].shape[1]
+    cells = floor["machine"] + num_machines * np.arange(len(floor["holder"]))[:, None]
+    queues = np.bincount(cells[events.is_waiting(floor)], minlength=floor["holder"].size)
+    auctioned = np.flatnonzero((queues > 0) & (floor["holder"].ravel() == events.IDLE))
+    return np.column_stack(np.divmod(auctioned, num_machines))
+
+
+def _view(floor: World) -> ShopView:
+    clock = floor["clock"][:, None]
+    mean = floor["mean"][:, None]
+    return ShopView(
+        route=floor["route"],
+        time=floor["relative_times"],
+        work=floor["relative_work"],
+        begun=floor["begun"],
+        length=floor["length"],
+        arrival=np.maximum(floor["ready"] - clock, 0.0) / mean,
+        busy=np.maximum(floor["free"] - clock, 0.0) / mean,
+    )

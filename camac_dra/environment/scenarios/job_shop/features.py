@@ -1,0 +1,241 @@
+"""The observation of an order that bids for a machine.
+
+All features are ratios, or times in units of the shop's mean operation time, so one policy serves shops of
+any size and unit. `outlook` defines heads, tails and criticality.
+
+Axes: B environments, N orders, A auctions, X features.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from camac_dra.environment.scenarios.job_shop.outlook import (
+    FAR,
+    NEAR,
+    ROUNDING,
+    Outlook,
+    ShopView,
+    decay,
+    empty_outlook,
+    fill_outlook,
+    slot_at,
+)
+from camac_dra.utils.compilation import compiled, inlined
+
+FEATURES = {
+    "arrival": "the time for which the machine would have to wait for the order",
+    "critical_idling": "that time, weighted by the machine's criticality",
+    "finish_lag": "how much later the order would leave the machine than the quickest bidder",
+    "rival_delay": "the delay that its win causes to the other bidders, weighted by their criticality",
+    "operations_left": "the number of its remaining operations, on a logarithmic scale",
+    "remaining_share": "its remaining time, as a share of the shop's lower bound",
+    "slack": "how much earlier it could finish than the longest order",
+    "urgency": "1 if any wait raises the lower bound, and less with more room",
+    "next_wait": "its expected wait at the machine after this one",
+    "feeds_loaded": "how soon it brings work to heavily loaded machines with short queues",
+    "feeds_bottleneck": "the work that it soon brings to a bottleneck that is about to starve",
+    "feeds_tight": "the work that it brings to starving machines whose bound depends on that work",
+    "followers": "the critical work that reaches its later machines just after it",
+    "final_jam": "the congestion at the machines near the end of its route",
+    "worst_clash": "how much a loss worsens its worst clashes with critical orders at later machines",
+    "total_clash": "how much a loss adds to the waits in all of those clashes",
+}
+_ROW = np.dtype([(name, np.float32) for name in FEATURES])
+_MAX_SLACK = 12.0  # larger slacks, waits and jams are all alike
+_MAX_WAIT = 4.0
+_MAX_JAM = 5.0
+_URGENCY_SCALE = 4.0
+_CLASH_MARGIN = 2.0  # a clash counts if it brings an order's finish this close to the longest order's
+
+
+class _Contest(NamedTuple):
+    """The bidders for one machine, in aggregate."""
+
+    size: int
+    earliest_end: float  # of a bidder's operation
+    second_end: float
+    criticality: float  # summed over the bidders
+    critical_arrival: float  # the sum of criticality times arrival
+
+
+@compiled
+def find_bidders(shops: ShopView, auctions: np.ndarray) -> np.ndarray:
+    """Return the mask (B, N) of the orders that arrive before any other could have finished at the machine.
+
+    Every array of ``shops`` has a leading axis B. ``auctions`` (A, 2) lists environments and machines.
+    """
+    may_bid = np.zeros(shops.begun.shape, np.bool_)
+    buffer = np.empty(may_bid.shape[1], np.int64)
+    for env, machine in auctions:
+        for order in buffer[: _list_bidders(_shop_at(shops, env), machine, buffer)]:
+            may_bid[env, order] = True
+    return may_bid
+
+
+def describe_bidders(shops: ShopView, auctions: np.ndarray) -> np.ndarray:
+    """Return the features (B, N, X) of the orders of `find_bidders`. They are zero without a rival."""
+    features = np.zeros((*shops.begun.shape, len(FEATURES)), np.float32)
+    outlook = empty_outlook(shops.begun.shape[1], shops.busy.shape[1])
+    _describe_auctions(shops, auctions, outlook, features.view(_ROW))
+    return features
+
+
+@compiled
+def _describe_auctions(shops: ShopView, auctions: np.ndarray, outlook: Outlook, rows: np.ndarray) -> None:
+    buffer = np.empty(rows.shape[1], np.int64)
+    for env, machine in auctions:
+        shop = _shop_at(shops, env)
+        bidders = buffer[: _list_bidders(shop, machine, buffer)]
+        if len(bidders) < 2:
+            continue
+        fill_outlook(outlook, shop, machine)
+        contest = _contest(shop, outlook, bidders)
+        for order in bidders:
+            row = rows[env, order, 0]
+            _describe_bid(row, shop, outlook, order, contest)
+            _describe_order(row, shop, outlook, order)
+            _describe_supply(row, shop, outlook, order)
+            _describe_congestion(row, shop, outlook, order)
+            _describe_clashes(row, shop, outlook, order, contest)
+
+
+@compiled
+def _shop_at(shops: ShopView, env: int) -> ShopView:
+    route, time, work, begun, length, arrival, busy = shops
+    return ShopView(route[env], time[env], work[env], begun[env], length[env], arrival[env], busy[env])
+
+
+@inlined
+def _end(shop: ShopView, order: int) -> float:
+    """Return the end of an order's next operation, if it wins."""
+    return shop.arrival[order] + shop.time[order, shop.begun[order]]
+
+
+@inlined
+def _lead(shop: ShopView, order: int, step: int) -> float:
+    """Return an order's work between its next operation and a later ``step`` of its route."""
+    return shop.work[order, shop.begun[order] + 1] - shop.work[order, step]
+
+
+@inlined
+def _list_bidders(shop: ShopView, machine: int, bidders: np.ndarray) -> int:
+    """Write the orders that may bid for ``machine`` to the start of ``bidders``, and return their number."""
+    num_inbound = 0
+    earliest_end = np.inf
+    for order in range(len(shop.begun)):
+        if shop.route[order, shop.begun[order]] == machine and shop.begun[order] < shop.length[order]:
+            earliest_end = min(earliest_end, _end(shop, order))
+            bidders[num_inbound] = order
+            num_inbound += 1
+    count = 0
+    for order in bidders[:num_inbound]:
+        if shop.arrival[order] <= max(earliest_end - ROUNDING, 0.0):
+            bidders[count] = order
+            count += 1
+    return count
+
+
+@inlined
+def _contest(shop: ShopView, outlook: Outlook, bidders: np.ndarray) -> _Contest:
+    earliest = second = np.inf
+    criticality = critical_arrival = 0.0
+    for order in bidders:
+        second = min(second, max(earliest, _end(shop, order)))
+        earliest = min(earliest, _end(shop, order))
+        criticality += outlook.orders[order].criticality
+        critical_arrival += outlook.orders[order].criticality * shop.arrival[order]
+    return _Contest(len(bidders), earliest, second, criticality, critical_arrival)
+
+
+@inlined
+def _describe_bid(row: Any, shop: ShopView, outlook: Outlook, order: int, contest: _Contest) -> None:
+    """Set the features on the immediate cost of the order's win."""
+    step = shop.begun[order]
+    end = _end(shop, order)
+    row.arrival = shop.arrival[order]
+    row.critical_idling = shop.arrival[order] * outlook.machines[shop.route[order, step]].criticality
+    row.finish_lag = end - contest.earliest_end
+    own_delay = outlook.orders[order].criticality * shop.time[order, step]
+    row.rival_delay = (end * contest.criticality - contest.critical_arrival - own_delay) / contest.size
+
+
+@inlined
+def _describe_order(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
+    """Set the features on the order's own remaining work."""
+    summary = outlook.summary[0]
+    finish = outlook.orders[order].finish
+    row.operations_left = np.log(shop.length[order] - shop.begun[order])
+    row.remaining_share = finish / summary.bound
+    row.slack = min(summary.longest - finish, _MAX_SLACK)
+    row.urgency = decay((summary.bound - finish) / _URGENCY_SCALE)
+
+
+@inlined
+def _describe_supply(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
+    """Set the features on the later machines that need the order to stay busy."""
+    summary = outlook.summary[0]
+    next_time = shop.time[order, shop.begun[order]]
+    for step in range(shop.begun[order] + 1, shop.length[order]):
+        index = shop.route[order, step]
+        machine = outlook.machines[index]
+        busy = shop.busy[index]
+        time = shop.time[order, step]
+        lead = _lead(shop, order, step)
+        slot = outlook.slots[index, slot_at(outlook, shop.work[order, step + 1])]
+        heaviness = (machine.load / summary.bound) ** 4
+        tightness = decay((summary.slot_bound - slot.bound) / NEAR)
+        row.feeds_loaded += heaviness * decay((next_time + lead + busy + machine.queue) / NEAR)
+        row.feeds_bottleneck += time * machine.bottleneck * decay((lead + busy + machine.near_work) / NEAR)
+        row.feeds_tight += time * tightness * decay((lead + 1.5 * (busy + machine.far_work)) / FAR)
+
+
+@inlined
+def _describe_congestion(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
+    """Set the features on the other work at the order's later machines."""
+    following = shop.begun[order] + 1
+    for step in range(following, shop.length[order]):
+        index = shop.route[order, step]
+        time = shop.time[order, step]
+        tail = shop.work[order, step + 1]
+        if step == following:
+            wait = shop.busy[index] + outlook.machines[index].inbound - _end(shop, order)
+            row.next_wait = min(wait, _MAX_WAIT)
+        slot = slot_at(outlook, outlook.orders[order].finish - tail - time / 2.0)
+        traffic = outlook.slots[index, slot + 1].traffic + outlook.slots[index, slot + 2].traffic
+        row.followers += time * traffic * decay(_lead(shop, order, step) / FAR)
+        jam = outlook.slots[index, slot_at(outlook, tail)].jam - time / 2.0
+        row.final_jam += min(jam, _MAX_JAM) * decay(tail / FAR)
+
+
+@inlined
+def _describe_clashes(row: Any, shop: ShopView, outlook: Outlook, order: int, contest: _Contest) -> None:
+    """Set the features that compare the order's clashes after a win and after the mildest loss."""
+    is_quickest = _end(shop, order) == contest.earliest_end
+    delay = (contest.second_end if is_quickest else contest.earliest_end) - shop.arrival[order]
+    for step in range(shop.begun[order] + 1, shop.length[order]):
+        overrun_won, waits_won = _clashes(shop, outlook, order, step, 0.0)
+        overrun_lost, waits_lost = _clashes(shop, outlook, order, step, delay)
+        lead = _lead(shop, order, step)
+        row.worst_clash += (overrun_lost**2 - overrun_won**2) * decay(lead / FAR)
+        row.total_clash += (waits_lost - waits_won) * decay(lead / NEAR)
+
+
+@inlined
+def _clashes(shop: ShopView, outlook: Outlook, order: int, step: int, delay: float) -> tuple[float, float]:
+    """Pair a delayed operation with each critical visit to its machine, in the better of the two sequences.
+
+    Returns the worst pair's overrun of the longest order, and the sum of the pairs' waits.
+    """
+    index = shop.route[order, step]
+    head = outlook.orders[order].finish - shop.work[order, step] + delay
+    end = head + shop.time[order, step]
+    worst = waits = 0.0
+    for position in range(outlook.num_visits[index]):
+        visit = outlook.visits[index, position]
+        visit_end = visit.head + visit.time
+        worst = max(worst, min(end + visit.time + visit.tail, visit_end + shop.work[order, step]))
+        waits += max(min(end - visit.head, visit_end - head), 0.0)
+    return max(worst - outlook.summary[0].longest + _CLASH_MARGIN, 0.0), waits

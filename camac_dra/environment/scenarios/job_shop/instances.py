@@ -1,0 +1,94 @@
+"""The job shop's options, and the shops that they select: random ones, or those of a file."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Annotated
+
+import numpy as np
+from pydantic import Field
+
+from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
+from camac_dra.environment.scenarios.manufacturing import MAX_DURATION
+from camac_dra.tables.orders import MAX_OPERATIONS, read_shops, select_shops
+from camac_dra.tables.shop import Shop
+from camac_dra.utils.schema.base import Count, CountOrZero, Place, Section, Text
+
+MAX_SIGMA = 2.0
+_MAX_BATCH_CELLS = 50_000  # operations, or pairs of an order and a machine, in one batch of shops
+
+Shape = Annotated[list[Count], Field(min_length=2, max_length=2)]
+
+
+class Settings(Section):
+    """The options of the job shop: its orders, the uncertainty of their times, and the planner's budget."""
+
+    orders: Place | None = Field(
+        None, description="Read the shops from this file or builtin:NAME. If null, they are random."
+    )
+    instances: list[Text] | None = Field(
+        None, description="Use only these instances of the file, in this order.", min_length=1
+    )
+    shapes: list[Shape] = Field(
+        [[15, 10]], description="List the [orders, machines] of the random shops.", min_length=1
+    )
+    sigma: float = Field(
+        0.0,
+        description="Multiply each time by a log-normal factor with mean 1 and this sigma. The real time "
+        "is known only when the operation ends.",
+        ge=0.0,
+        le=MAX_SIGMA,
+    )
+    tabu_moves: CountOrZero = Field(DEFAULT_MOVES, description="Set the tabu search's moves per shop.")
+    replanning_moves: CountOrZero = Field(
+        500, description="Set its further moves whenever an operation ends, if sigma is above 0."
+    )
+
+    def contradictions(self) -> Iterator[tuple[str, str]]:
+        """Report instances that repeat or have no file, and shapes above the size limit."""
+        names = self.instances or []
+        if names and self.orders is None:
+            yield "instances", "needs orders beside it. For the test shops, set options.evaluation.instances"
+        if len(set(names)) < len(names):
+            yield "instances", f"must list each instance once, got {names}"
+        orders, machines = map(max, zip(*self.shapes, strict=True))
+        if orders * machines > MAX_OPERATIONS:
+            yield "shapes", f"orders x machines must be at most {MAX_OPERATIONS:,}, got {orders} x {machines}"
+
+    def read(self) -> tuple[Shop, ...]:
+        """Return the selected shops of the file, or none without a file.
+
+        Raises:
+            TraceError: the file is malformed or too large.
+            ConfigurationError: an instance is not in the file.
+        """
+        if self.orders is None:
+            return ()
+        return select_shops(read_shops(self.orders), self.instances, self.orders)
+
+
+def random_shop(name: str, num_orders: int, num_machines: int, rng: np.random.Generator) -> Shop:
+    """Draw a shop from Taillard's distribution: every order visits every machine, in a random sequence."""
+    return Shop(
+        name,
+        orders=tuple(f"order_{index}" for index in range(num_orders)),
+        machines=machine_names(num_machines),
+        order=np.repeat(np.arange(num_orders), num_machines),
+        machine=rng.random((num_orders, num_machines)).argsort(axis=1).ravel(),
+        time=rng.integers(1, MAX_DURATION + 1, num_orders * num_machines).astype(float),
+    )
+
+
+def machine_names(count: int) -> tuple[str, ...]:
+    """Return the default names of ``count`` machines."""
+    return tuple(f"machine_{index}" for index in range(count))
+
+
+def batches_of(shops: Sequence[Shop]) -> Iterator[list[Shop]]:
+    """Split ``shops`` into runs of one shape, so that no small shop is padded to the size of a large one."""
+    for (orders, machines), group in groupby(shops, lambda shop: (len(shop.orders), len(shop.machines))):
+        alike = list(group)
+        width = max(machines, *(shop.position.max() + 1 for shop in alike))
+        size = max(1, _MAX_BATCH_CELLS // (orders * width))
+        yield from (alike[first : first + size] for first in range(0, len(alike), size))

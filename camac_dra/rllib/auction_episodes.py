@@ -1,0 +1,110 @@
+"""The samples of `PPOAuctions`: the bids of whole episodes, grouped into conflicts.
+
+A conflict is a set of bids in one step that are linked by shared capacities, some granted and some not. Its
+rows are consecutive, the highest bid first.
+
+Axes: T steps, B environments, K capacity groups, R resources, Q bids.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+from ray.rllib.core.columns import Columns
+from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
+from scipy.sparse import coo_array
+from scipy.sparse.csgraph import connected_components
+
+from camac_dra.rllib.episodes import LOWER_BIDS, RowCount
+
+SCORES = "scores"  # column: the network's output at sampling time
+
+
+class Bids(NamedTuple):
+    """The record of Q bids."""
+
+    auction: np.ndarray  # (Q,) step * B + environment
+    observation: np.ndarray  # (Q, ...)
+    score: np.ndarray  # (Q,)
+    value: np.ndarray  # (Q,) the score plus noise
+    uses: np.ndarray  # (Q, K * R) bool, the finite capacities that the bid draws on
+    won: np.ndarray  # (Q,) bool
+
+
+class AuctionEpisodes(MultiAgentEpisode):
+    """The conflicts of ``num_steps`` environment steps, as columns (Q, ...) for one ``module``."""
+
+    def __init__(self, columns: dict[str, np.ndarray], num_steps: int, module: str) -> None:
+        self.columns = columns
+        self.module = module
+        self._num_steps = num_steps
+        self.agent_episodes = {module: RowCount(module, self.agent_steps())}
+
+    def __len__(self) -> int:
+        return self._num_steps
+
+    def env_steps(self) -> int:
+        """Return the number of environment steps."""
+        return self._num_steps
+
+    def agent_steps(self) -> int:
+        """Return the number of bids."""
+        return len(self.columns[SCORES])
+
+    def slice(self, slice_: slice, **kwargs: Any) -> AuctionEpisodes:
+        """Return the same share of the conflicts that ``slice_`` selects of the steps, for one learner."""
+        first, last, _ = slice_.indices(len(self))
+        bounds = np.append(0, np.flatnonzero(self.columns[LOWER_BIDS] == 0) + 1)
+        start, stop = (bounds[(len(bounds) - 1) * step // len(self)] for step in (first, last))
+        columns = {name: column[start:stop] for name, column in self.columns.items()}
+        return AuctionEpisodes(columns, last - first, self.module)
+
+    def __getitem__(self, item: Any) -> AuctionEpisodes:
+        return self.slice(item)
+
+    def _del_agent(self, agent_id: Any) -> None:
+        """Do nothing; see `ArrayEpisodes`."""
+
+
+def conflict_columns(bids: Bids, advantages: np.ndarray) -> dict[str, np.ndarray]:
+    """Return the rows of all conflicts among ``bids``, given each step's ``advantages`` (T, B).
+
+    The loss mask keeps a conflict's rows down to its last winner, since that ranking decides the grants.
+    """
+    conflict = _linked_bids(bids)
+    num_winners = np.bincount(conflict, bids.won)
+    rows = np.flatnonzero(((num_winners > 0) & (num_winners < np.bincount(conflict)))[conflict])
+    rows = rows[np.lexsort((-bids.value[rows], conflict[rows]))]
+    last = np.searchsorted(conflict[rows], conflict[rows], side="right") - 1
+    won = bids.won[rows]
+    wins_so_far = np.cumsum(won)
+    return {
+        Columns.OBS: bids.observation[rows],
+        SCORES: bids.score[rows],
+        LOWER_BIDS: last - np.arange(len(rows)),
+        Columns.ACTIONS: won,
+        Columns.LOSS_MASK: won | (wins_so_far < wins_so_far[last]),
+        Columns.ADVANTAGES: advantages.take(bids.auction[rows]).astype(np.float32),
+    }
+
+
+def _linked_bids(bids: Bids) -> np.ndarray:
+    """Label the bids (Q,), so that those which draw on a common capacity in one auction share a label."""
+    count, num_capacities = bids.uses.shape
+    capacity, row = np.nonzero(bids.uses.T)  # the users of one capacity in one auction are adjacent
+    key = bids.auction[row] * num_capacities + capacity
+    linked = np.flatnonzero(key[1:] == key[:-1])
+    graph = coo_array((np.ones(len(linked)), (row[linked], row[linked + 1])), shape=(count, count))
+    return connected_components(graph, directed=False)[1]
+
+
+def rollout_advantages(rewards: np.ndarray, rollouts: int, gamma: float) -> np.ndarray:
+    """Return each step's discounted return (T, B), minus its mean over the rollouts of the same problem.
+
+    ``rewards`` (T, B) are the team's. Environments whose indices differ by B / rollouts share a problem.
+    """
+    returns = rewards.reshape(len(rewards), rollouts, -1).astype(np.float64)
+    for step in reversed(range(len(returns) - 1)):
+        returns[step] += gamma * returns[step + 1]
+    return (returns - returns.mean(axis=1, keepdims=True)).reshape(rewards.shape)

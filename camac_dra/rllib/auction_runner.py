@@ -1,0 +1,130 @@
+"""The env runner of `PPOAuctions`.
+
+Axes: B environments, N agents, K capacity groups, R resources, Q bids.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Any
+
+import numpy as np
+import torch
+from ray.rllib.core.columns import Columns
+from ray.rllib.utils.metrics import (
+    EPISODE_AGENT_RETURN_MEAN,
+    EPISODE_LEN_MEAN,
+    EPISODE_MODULE_RETURN_MEAN,
+    EPISODE_RETURN_MAX,
+    EPISODE_RETURN_MEAN,
+    EPISODE_RETURN_MIN,
+)
+
+from camac_dra.environment.allocation.serving import requesters
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.rllib.auction_episodes import AuctionEpisodes, Bids, conflict_columns, rollout_advantages
+from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.modules import BidderModule
+from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
+from camac_dra.utils.schema.algorithms import AUCTION_RULES
+
+
+class AuctionEnvRunner(ArrayEnvRunner):
+    """Plays whole episodes in which every agent bids its score plus Gumbel noise.
+
+    The environment's conflict resolver picks the winners. Each problem runs in ``rollouts_per_problem``
+    environments at once, except in evaluation.
+    """
+
+    def _make_core(self, settings: dict[str, Any], seed: int) -> VectorEnvironment:
+        self._rollouts = 1 if self.config.in_evaluation else self.config.rollouts_per_problem
+        self._noise = np.random.default_rng(seed)
+        return self.config.env.vectorized(settings, self.num_envs, seed, alike=self._rollouts)
+
+    def _sample(
+        self,
+        *,
+        explore: bool,
+        num_timesteps: int | None = None,
+        num_episodes: int | None = None,
+        **kwargs: Any,
+    ) -> list[Any]:
+        core = self._checked_core()
+        if self._needs_initial_reset:
+            self._reset_all()
+            self._needs_initial_reset = False
+        episodes = num_episodes or (num_timesteps or 0) / core.episode_length
+        return [self._play(core, explore) for _ in range(math.ceil(episodes / self.num_envs))]
+
+    def _checked_core(self) -> VectorEnvironment:
+        """Return the environment. Errors in sampling reach the driver, unlike those of a runner's start."""
+        core = self.env.core
+        assert isinstance(core, VectorEnvironment)
+        core.config.must_have("with PPOAuctions", action_type="priority", agreement=None, **AUCTION_RULES)
+        if not isinstance(module := self.module[self._modules[0]], BidderModule):
+            raise CapabilityError(
+                f"rl_module_spec: PPOAuctions needs a network from network_spec, got {type(module).__name__}"
+            )
+        core.rewarder.credit = "individual"  # the rewards must add up to the team's
+        core.records_steps = False
+        return core
+
+    def _play(self, core: VectorEnvironment, explore: bool) -> AuctionEpisodes:
+        """Play one episode in every environment."""
+        steps, rewards = zip(*(self._step(core, explore) for _ in range(core.episode_length)), strict=True)
+        bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
+        advantages = rollout_advantages(np.stack(rewards), self._rollouts, self.config.gamma)
+        self._log_step_counts(advantages.size, [advantages.size] * core.num_agents)
+        return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._modules[0])
+
+    def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray]:
+        """Hold one step's auctions, and return the bids and the team's rewards (B,)."""
+        state = core.state
+        module = self.module[self._modules[0]]
+        env_index, agent = requesters(state.offer.most)
+        is_present = core.present[env_index, agent]
+        bidders = env_index, agent = env_index[is_present], agent[is_present]
+        observations = core.observations[bidders]
+        scores = self._scores(module, observations)
+        values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
+        actions = np.zeros((*core.present.shape, 1), np.float32)
+        actions[env_index, agent, 0] = module.actor.head.to_environment(torch.from_numpy(values))
+        result = core.step(actions)
+        self._track_episodes(result)
+
+        limits = np.isfinite(state.capacity).any(axis=0)  # (K, R)
+        groups = core.constraints.membership.T[agent] > 0.0  # (Q, K)
+        uses = limits & groups[:, :, None] & (state.offer.most[bidders] > 0.0)[:, None]
+        bids = Bids(
+            auction=state.time * self.num_envs + env_index,
+            observation=observations,
+            score=scores,
+            value=values,
+            uses=uses.reshape(-1, limits.size),
+            won=result.info["grants"][bidders].any(axis=1),
+        )
+        return bids, result.rewards.sum(axis=1)
+
+    def _log_returns(self, ended: np.ndarray) -> None:
+        """Log one summary of the batch: RLlib takes longer to log each episode than it took to play."""
+        returns = self._episode_returns.sum(axis=1)
+        by_agent = zip(self.env.core.agent_ids, self._episode_returns.mean(axis=0).tolist(), strict=True)
+        means = {
+            EPISODE_LEN_MEAN: self._episode_lengths.mean(),
+            EPISODE_RETURN_MEAN: returns.mean(),
+            EPISODE_AGENT_RETURN_MEAN: dict(by_agent),
+            EPISODE_MODULE_RETURN_MEAN: {self._modules[0]: returns.mean()},
+        }
+        self.metrics.log_dict(means, window=1)
+        self.metrics.log_value(EPISODE_RETURN_MIN, returns.min(), reduce="min", window=1)
+        self.metrics.log_value(EPISODE_RETURN_MAX, returns.max(), reduce="max", window=1)
+
+    @torch.no_grad()
+    def _scores(self, module: BidderModule, observations: np.ndarray) -> np.ndarray:
+        if not len(observations):
+            return np.zeros(0, np.float32)
+        batch = {Columns.OBS: torch.from_numpy(observations).to(self._device)}
+        scores = module.scores(batch).cpu().numpy()
+        if not np.isfinite(scores).all():
+            raise TrainingDivergedError("the bidding network's scores must be finite, got NaN or infinity")
+        return scores

@@ -1,0 +1,195 @@
+"""The result of a comparison on job shops, with its table and its part of the report."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+from rich.table import Table
+
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.tables.shop import Schedule
+from camac_dra.training.evaluation.allocation_result import Comparison, is_trained, remarks
+from camac_dra.training.evaluation.episodes import Row
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
+from camac_dra.training.evaluation.savings import AGENTS, UNTRAINED
+from camac_dra.training.evaluation.schedules import gantt_chart
+from camac_dra.training.evaluation.verdict import Verdict, ranking_heading
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
+from camac_dra.utils.reporting.page.gantt import Gantt
+from camac_dra.utils.reporting.progress import make_result_table
+from camac_dra.utils.schema import Config
+
+_REFERENCES = {  # a column's heading and a phrase, by ``gap_reference``
+    "best_known": ("gap to best known", "the best known makespan"),
+    "lower_bound": ("gap to lower bound", "a lower bound on the makespan"),
+    "mixed": ("gap to best known or bound", "the best known makespan, or a lower bound where none is known"),
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class ScheduleComparison(Comparison):
+    """The schedules of several policies for the same shops, each of which is played once."""
+
+    schedules: Mapping[str, Sequence[Schedule]]  # by policy
+    num_available: int  # shops in the file, of which the first ``num_episodes`` were played
+    num_trained_on: int | None  # played shops that are also training data; None if unknown
+    sigma: float  # the uncertainty of the times
+
+    @property
+    def gap_reference(self) -> str:
+        """The makespans from which gaps are measured: ``best_known``, ``lower_bound`` or ``mixed``."""
+        known = [schedule.shop.best_known is not None for schedule in self.schedules[self._subject.name]]
+        return "best_known" if all(known) else "mixed" if any(known) else "lower_bound"
+
+    @property
+    def simple_rule(self) -> Row | None:
+        """The dispatching rule with the smallest gap; without a rule, the best planner."""
+        return self._best_baseline(central=False) or self._best_baseline(central=True)
+
+    @cached_property
+    def planner_verdict(self) -> Verdict | None:
+        """The verdict against the best central planner, unless that is the rival of `verdict` too."""
+        planner = self._best_baseline(central=True)
+        return None if planner is None or planner is self.simple_rule else self._against(planner)
+
+    @property
+    def verdicts(self) -> list[Verdict]:
+        """The verdicts against the best rule and the best planner."""
+        return [verdict for verdict in (self.verdict, self.planner_verdict) if verdict is not None]
+
+    @property
+    def _subject(self) -> Row:
+        return next(iter(self.rows.values()))
+
+    def _best_baseline(self, *, central: bool) -> Row | None:
+        _, *others = self.rows.values()
+        rows = [row for row in others if row.name not in AGENTS and (row.decides == "centrally") == central]
+        return min(rows, key=_gap, default=None)
+
+    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+        return None if self.simple_rule is None else self._against(self.simple_rule, left_out)
+
+    def _against(self, rival: Row, left_out: Sequence[str] = ()) -> Verdict:
+        pairs = zip(self.schedules[rival.name], self.schedules[self._subject.name], strict=True)
+        leads = np.array([theirs.gap - ours.gap for theirs, ours in pairs])
+        return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0, left_out=left_out)
+
+    def evaluation(self) -> dict[str, Any]:
+        """Add the gap to the ``evaluation`` section of ``metrics.json``."""
+        return super().evaluation() | {"gap": _gap(self._subject), "gap_reference": self.gap_reference}
+
+    def to_dict(self) -> dict[str, Any]:
+        """Add the planner's verdict and every shop's makespans."""
+        shops = [
+            {
+                "name": schedule.shop.name,
+                "best_known": schedule.shop.best_known,
+                "lower_bound": schedule.shop.lower_bound,
+                "makespans": {policy: each[index].makespan for policy, each in self.schedules.items()},
+            }
+            for index, schedule in enumerate(self.schedules[self._subject.name])
+        ]
+        return super().to_dict() | {
+            "gap_reference": self.gap_reference,
+            "planner_verdict": self.planner_verdict and self.planner_verdict.to_dict(),
+            "num_trained_on": self.num_trained_on,
+            "instances": shops,
+        }
+
+    def cells(self) -> tuple[list[str], list[list[str]]]:
+        """Return the headings and the rows, from the largest gap to the smallest."""
+        rows = sorted(self.rows.values(), key=_gap, reverse=True)
+        makespan = "makespan" if self.num_episodes == 1 else "mean makespan"
+        return (
+            ["policy", "kind", makespan, _REFERENCES[self.gap_reference][0]],
+            [
+                [row.name, _kind(row), _format_time(row.measures["makespan"]), _format_gap(row)]
+                for row in rows
+            ],
+        )
+
+    def caption(self) -> str:
+        """Return the verdicts and their caveats."""
+        return "\n".join([self._answer(), *(verdict.text() for verdict in self.verdicts), *self._caveats()])
+
+    def table(self) -> Table:
+        """Return the comparison as a terminal table."""
+        return make_result_table(
+            *self.cells(), self._subject.name, title=self._title(), caption=self.caption()
+        )
+
+    def chart(self) -> Gantt:
+        """Return the first shop's Gantt chart, for the evaluated policy and its rivals."""
+        names = [self._subject.name, *(verdict.rival for verdict in self.verdicts)]
+        return gantt_chart({name: self.schedules[name][0] for name in names})
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Rank the policies, and draw the first shop's schedules."""
+        rows = [self._subject, *(self.rows[verdict.rival] for verdict in self.verdicts)]
+        first = self.schedules[self._subject.name][0]
+        heading = f"The first shop, {first.shop.name}, is done at {_format_time(first.makespan)}"
+        finding = Finding(
+            f"{title}: {self._title()}",
+            [self._answer()],
+            " ".join(verdict.text() for verdict in self.verdicts),
+            [*self._caveats(), *[SINGLE_RUN_NOTE] * is_trained(self._subject)],
+            [(_format_gap(row), f"{row.name} ({_kind(row)})") for row in rows],
+            [self._ranking(), PageSection(heading, gantt=self.chart())],
+        )
+        return Page([finding])
+
+    def _ranking(self) -> PageSection:
+        headings, cells = self.cells()
+        rows = [self.rows[name] for name, *_ in cells]
+        descriptions = {row.name: row.description or "the learned policy" for row in rows}
+        table = PageTable(
+            "Results by policy",
+            headings,
+            cells,
+            self._subject.name,
+            descriptions | {UNTRAINED: "the same network with random weights"},
+            [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
+        )
+        meaning = "The makespan is the time at which the last order is done. A smaller gap is better."
+        return PageSection(ranking_heading(self.verdict), [meaning], table=table)
+
+    def _title(self) -> str:
+        shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
+        if self.num_episodes < self.num_available:
+            shops = f"The first {self.num_episodes} of {shops} (--episodes)"
+        return shops + ", not seen in training" * (is_trained(self._subject) and self.num_trained_on == 0)
+
+    def _answer(self) -> str:
+        subject = "The trained agents end" if is_trained(self._subject) else f"{self._subject.name} ends"
+        gap = _gap(self._subject)
+        side = "below" if round(gap, 4) < 0.0 else "above"
+        return f"{subject} {100.0 * abs(gap):.1f} % {side} {_REFERENCES[self.gap_reference][1]}."
+
+    def _caveats(self) -> Iterator[str]:
+        if self.num_trained_on and is_trained(self._subject):
+            yield f"Not held out: the agents were trained on {self.num_trained_on} of these shops."
+        if self.gap_reference != "best_known":
+            yield "Even an optimal schedule may end well above the lower bound."
+        if self.sigma:
+            yield f"Times are random (sigma {self.sigma:g}, seed {self.seed}); gaps refer to planned times."
+        yield from remarks(self)
+
+
+def _gap(row: Row) -> float:
+    return row.measures["gap"]
+
+
+def _kind(row: Row) -> str:
+    return "agents" if row.name in AGENTS else "central search" if row.decides == "centrally" else "rule"
+
+
+def _format_gap(row: Row) -> str:
+    return f"{100.0 * _gap(row):z.1f} %"
+
+
+def _format_time(time: float) -> str:
+    return f"{time:,.0f}" if 1e3 <= time < 1e12 else f"{time:.5g}"

@@ -1,0 +1,78 @@
+"""The job shop, where policies are judged by their makespans' gap."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
+from camac_dra.training.evaluation.baseline_results import BaselineResults
+from camac_dra.training.evaluation.episodes import EvaluationResult
+from camac_dra.training.evaluation.tasks.allocation import AllocationTask
+from camac_dra.utils.errors import CamacError
+from camac_dra.utils.schema import EnvironmentConfig
+
+if TYPE_CHECKING:
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.tables.shop import Shop
+    from camac_dra.training.evaluation.allocation_result import Comparison
+
+
+class SchedulingTask(AllocationTask):
+    """Orders bid for machines. Best known makespans, or lower bounds, take the place of the optimum."""
+
+    def _score_of(self, result: EvaluationResult) -> float:
+        return -100.0 * result.means()["gap"]
+
+    def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
+        """Return the latest validation's gap."""
+        return "" if validation is None else f"validation gap {100.0 * validation['gap']:.1f} %"
+
+    def describe_comparison(self, heuristics: Sequence[str]) -> str:
+        """Return the numbers of baselines and shops."""
+        limit = self.config.training.evaluation_episodes
+        count = len(_shops_in(self.config.environment.held_out())[:limit]) or limit
+        return f"Comparing with {len(heuristics)} baselines on {count} shop{'s' * (count > 1)}"
+
+    def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
+        """Return only the heuristics."""
+        return [job for job in super().baseline_jobs(heuristics) if job != OPTIMUM]
+
+    def _compares_untrained(self, policy: JointPolicy) -> bool:
+        return policy.config is not None
+
+    def _comparison_factory(
+        self, results: Sequence[EvaluationResult], baselines: BaselineResults
+    ) -> Callable[..., Comparison]:
+        from camac_dra.training.evaluation.schedule_result import ScheduleComparison
+
+        shops = [schedule.shop for schedule in results[0].schedules]
+        return partial(
+            ScheduleComparison,
+            schedules={result.name: result.schedules for result in results},
+            num_available=len(_shops_in(self.config.environment.held_out())) or len(shops),
+            num_trained_on=self._count_trained_on(shops),
+            sigma=_options(self.config.environment.held_out()).sigma,
+        )
+
+    def _count_trained_on(self, shops: Sequence[Shop]) -> int | None:
+        """Return how many of ``shops`` are also training data, or None if that file is gone."""
+        try:
+            training = set(map(_contents, _shops_in(self.config.environment)))
+        except CamacError:
+            return None
+        return sum(_contents(shop) in training for shop in shops)
+
+
+def _options(problem: EnvironmentConfig) -> Any:
+    return dynamics_class(problem).options_of(problem)
+
+
+def _shops_in(problem: EnvironmentConfig) -> Sequence[Shop]:
+    return _options(problem).read()
+
+
+def _contents(shop: Shop) -> bytes:
+    return shop.order.tobytes() + shop.machine.tobytes() + shop.time.tobytes()
