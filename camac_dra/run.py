@@ -1,5 +1,6 @@
 """Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
+Start with ``--config job_shop --deploy``, which trains with RLlib and runs the agents as Ray actors.
 Without arguments, the program trains agents on real GPU demand. It then deploys them as Ray actors that keep
 learning for twelve simulated weeks. If you pass options without a command, the command defaults to
 'train'. Use ``COMMAND --help`` to see a command's options. The exit code is 0 on success, 1 if training

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# The main job: 16 real GPU teams move their large jobs to the hours with the least carbon. Agents train on May,
+# The carbon job: 16 real GPU teams move their large jobs to the hours with the least carbon. Agents train on May,
 # then run through twelve weeks of summer. docs/learning.md has the results and the assumptions.
 
 environment:

@@ -2,11 +2,6 @@
 # Orders bid for machines, and RLlib's PPO learns from who won. Training sees only random shops; the test is
 # Taillard's 80 published ones. The shops decide the numbers of agents, resources and steps. See docs/job_shop.md.
 
-about:
-  problem: Orders bid for machines in shops of any size, and RLlib's PPO learns from the auctions.
-  data: drawn; compared on Taillard's 80 job shops
-  minutes: 2  # of training, on one core
-
 environment:
   agent_prefix: order
   dynamics:
@@ -31,8 +26,8 @@ training:
   algorithm: AuctionPPO
   num_episodes: 25600
   total_envs: 256
-  batch_size: 8192
-  num_epochs: 1
+  batch_size: 4096
+  num_epochs: 2
   entropy_coeff: 0.04
   evaluation_interval: 10
   evaluation_episodes: 128  # random shops per validation; the test plays each published shop once

@@ -1,4 +1,4 @@
-"""A short pass through the main job: plan, train, deploy on Ray with learning, and compare."""
+"""A short pass through the carbon job: plan, train, deploy on Ray with learning, and compare."""
 
 from __future__ import annotations
 

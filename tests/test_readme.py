@@ -151,6 +151,7 @@ def folder_with_fake_slurm(tmp_path: Path) -> Iterator[None]:
         yield
 
 
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 @pytest.mark.usefixtures("folder_with_fake_slurm")
 def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: Path) -> None:
     """Run the README's commands, and then the first deployments of the operators' pages."""
@@ -166,8 +167,12 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     log = [f"maps|{time}:00|02:00:00|03:00:00|8" for time in times[::7]]
     (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
 
+    (tmp_path / "orders.csv").write_text("order,machine,time\n1,saw,12\n1,mill,30\n2,mill,8\n")
+    job_shop = "--config job_shop --training.total_envs 8 --training.evaluation_episodes 1"
+    assert main([*job_shop.split(), *SHORT_RUN]) == 0
+
     def trained() -> Path:
-        return next(path.parent for path in Path("runs").glob("*/checkpoints"))
+        return max(path.parent for path in Path("runs").glob("*/checkpoints"))
 
     holding = [words for words in commands(TEXTS["docs/holding.md"]) if words[0] == "deploy"]
     done = []
@@ -177,7 +182,7 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["init", "--config", "deploy", "plan", "plan", "deploy", "deploy", "deploy"]
+    assert done == ["evaluate", "init", "--config", "plan", "plan", "deploy", "deploy", "deploy"]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 

@@ -209,9 +209,9 @@ def test_make_rejects_an_unsupported_python_version(root: Path, tmp_path: Path) 
     assert not (tmp_path / "venv").exists()
 
 
-def test_readme_mentions_make_run_and_make_test(root: Path) -> None:
+def test_readme_mentions_make_train_and_make_test(root: Path) -> None:
     text = (root / "README.md").read_text()
-    assert re.search(r"^make run\b", text, re.MULTILINE)
+    assert re.search(r"^make train\b", text, re.MULTILINE)
     assert re.search(r"^make test\b", text, re.MULTILINE)
 
 

@@ -23,29 +23,32 @@ SCHEDULE = {
     )
 }
 _OPTIONS = "environment.dynamics.options"
+_TEST_OPTIONS = f"{_OPTIONS}.evaluation"
 
 
 def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *, trains: bool) -> Config:
     """Return ``config`` with the file at ``path`` as its test data, and also as training data if it trains.
 
     Raises:
-        ConfigurationError: the scenario takes no file, or an override sets a size that the data decide.
+        ConfigurationError: the scenario takes no file, or the data would undo one of the ``overrides``.
         TraceError: the file is malformed or too large.
     """
-    from camac_dra.environment.dynamics_api import fit_run_to_data
+    from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 
-    if path is not None:
-        config = _select_file(config, path, overrides, trains=trains)
-    played = config if trains else config.held_out()
+    chosen = config if path is None else _select_file(config, path, overrides, trains=trains)
+    played = chosen if trains else chosen.held_out()
+    if not dynamics_class(config.environment).data_sizes(played.environment):
+        return chosen
     fitted = fit_run_to_data(played)
-    for name in type(config.environment).model_fields:
-        setting = f"environment.{name}"
-        is_set = any(f"{override}.".startswith(f"{setting}.") for override in overrides)
-        if is_set and fitted.value_at(setting) != played.value_at(setting):
+    for setting in overrides:
+        used = chosen if setting.startswith(_TEST_OPTIONS) else fitted
+        is_section = f"{_TEST_OPTIONS}.".startswith(f"{setting}.")
+        if not is_section and used.value_at(setting) != config.value_at(setting):
             raise ConfigurationError(
-                f"--{setting}: cannot be set, because the scenario's data decide it. Use --data or {_OPTIONS}"
+                f"--{setting}: would have no effect, because the scenario's data decide it. Select the data "
+                f"with --data, and filter the test data under {_TEST_OPTIONS}"
             )
-    return fitted if trains else config
+    return fitted if trains else chosen
 
 
 def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, trains: bool) -> Config:
@@ -67,7 +70,7 @@ def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, tra
         return {**options, **chosen, **{name: value for name, value in given.items() if not chosen[name]}}
 
     options = select(problem.dynamics.options, _OPTIONS) if trains else dict(problem.dynamics.options)
-    options["evaluation"] = select(options.get("evaluation", {}), f"{_OPTIONS}.evaluation")
+    options["evaluation"] = select(options.get("evaluation", {}), _TEST_OPTIONS)
     episodes = "training.evaluation_episodes"
     config = config.with_value(_OPTIONS, options)
     return config if episodes in overrides else config.with_value(episodes, num_episodes)

@@ -178,6 +178,8 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     folder, config = resolve_checkpoint_and_config(args, settings)
     config = with_data(config, args.data, overrides, trains=False)
     check_schedule_option(config, args.schedule)
+    if args.schedule is not None and args.steps is not None:
+        raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
     log = args.log or log_folder(folder)
     resumable = args.learn or needs_history(config)
     if resumable and args.log is None and args.plant is not None and folder is not None:

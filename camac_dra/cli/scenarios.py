@@ -11,12 +11,9 @@ from camac_dra.utils.config.config_loader import scenarios
 
 
 def _scenarios(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    from camac_dra.environment.dynamics_api import fit_to_data
-
     check_no_settings(args, overrides)
     for name, (about, config) in scenarios().items():
-        problem = fit_to_data(config.environment)
-        size = f"agents: {problem.num_agents}, resources: {problem.num_resources}"
+        size = f"agents: {config.environment.num_agents}, resources: {config.environment.num_resources}"
         print(f"{name:15}{about.problem}")
         print(f"{'':15}{size}, training: {about.minutes:g} min, data: {about.data}\n")
     print(f"Train one: {format_command('--scenario', 'cloud')}")

@@ -141,8 +141,8 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
         if deployed.learned is not None:
             print(deploy.format_learned_line(deployed))
     print(format_run_summary(experiment))
-    if (next_step := dynamics_class(experiment.config.environment).next_step) is not None:
-        advice, command = next_step
+    if (closing_advice := dynamics_class(experiment.config.environment).closing_advice) is not None:
+        advice, command = closing_advice
         checkpoint = [run, *trust_arguments(experiment.config)]
         words = [part for word in command.split() for part in (checkpoint if word == "RUN" else [word])]
         print(f"\n{advice}:\n  {format_command(*words)}")

@@ -50,7 +50,7 @@ class Dynamics(ABC):
     Attributes:
         has_patience: whether the scenario supports deadlines (``environment.patience``).
         makes_schedules: whether this is a `JobShop`, whose policies are judged by their `schedules`.
-        next_step: advice for the end of a run: a sentence, and the arguments of a command, in which ``RUN``
+        closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
             the configuration names by its dotted path.
@@ -64,7 +64,7 @@ class Dynamics(ABC):
 
     has_patience: ClassVar[bool] = False
     makes_schedules: ClassVar[bool] = False
-    next_step: ClassVar[tuple[str, str] | None] = None
+    closing_advice: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
     num_features: int = 0
@@ -163,6 +163,10 @@ class Dynamics(ABC):
         They are reported alongside the metrics that all scenarios share.
         """
         return {}
+
+    def is_finished(self, world: World) -> bool:
+        """Return whether further steps would change nothing in any of the episodes."""
+        return False
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the schedule of each finished episode, if the scenario ``makes_schedules``."""

@@ -63,7 +63,8 @@ class VectorEnvironment:
         topology: the communication graph.
         agreement: a rule that reduces the agents' requests before they compete for capacity, or None.
         rewarder: computes the rewards, including how much credit each agent gets for the team's result.
-        records_steps: whether steps are logged for `get_state`, which takes memory in long episodes.
+        whole_episodes: set it if you only play episodes to their end. They then end as soon as the scenario
+            `Dynamics.is_finished`, and no steps are logged for `get_state`, which saves time and memory.
         schedules: those of the last finished episodes, if the scenario makes schedules.
     """
 
@@ -111,7 +112,7 @@ class VectorEnvironment:
         self.agent_ids = self.config.agent_ids
         self.resource_ids = self.config.resource_ids
         self.endless = endless
-        self.records_steps = not endless
+        self.whole_episodes = False
         self.schedules: tuple[Schedule, ...] = ()
         self.episode_length = _ENDLESS if endless else self.config.max_episode_length
         self.agreement = agreement
@@ -255,7 +256,7 @@ class VectorEnvironment:
         """
         self._check_running()
         requests = self.requests_from_actions(actions)
-        if self.records_steps:
+        if not (self.endless or self.whole_episodes):
             self._log.record("step", actions)
         return self._advance(requests)
 
@@ -269,7 +270,7 @@ class VectorEnvironment:
         """
         self._check_running()
         clipped = self._reader.from_amounts(requests, self.state)
-        if self.records_steps:
+        if not (self.endless or self.whole_episodes):
             self._log.record("step_requests", clipped)
         return self._advance(clipped)
 
@@ -349,8 +350,8 @@ class VectorEnvironment:
                 "get_state: an environment created with endless=True cannot be saved. Restoring a state "
                 "replays the episode's steps, and an endless environment does not record them"
             )
-        if not self.records_steps:
-            raise ActionError("get_state: needs records_steps, because restoring a state replays the steps")
+        if self.whole_episodes:
+            raise ActionError("get_state: needs the log of steps, which whole_episodes turns off")
         if not hasattr(self, "state"):
             raise ActionError("get_state: no episode has started; call reset() first")
         return {"size": np.array(self._size), **self._log.to_dict()}
@@ -412,7 +413,8 @@ class VectorEnvironment:
         )
         check_finite("reward", rewards, self.agent_ids, state, step_outcome.outcome)
         self._totals.reward += rewards.sum(axis=1)
-        truncated = state.time + 1 >= self.episode_length
+        finished = self.whole_episodes and self.dynamics.is_finished(step_outcome.world)
+        truncated = finished or state.time + 1 >= self.episode_length
         draw = self._tile(self.dynamics.draw(self._rngs["exogenous"], state.time + 1))
         self.state = build_state(
             self.dynamics, draw, state.time + 1, state.weights, step_outcome.world, step_outcome

@@ -13,6 +13,7 @@ from camac_dra.holding.jobs import job_records
 from camac_dra.holding.prices import HORIZON
 from camac_dra.holding.replay import Holder, replay
 from camac_dra.planning.precompile import precompile
+from camac_dra.utils.config.config_loader import build_config
 
 
 def _compile_forecasts() -> None:
@@ -22,9 +23,10 @@ def _compile_forecasts() -> None:
 
 
 def _compile_job_shop() -> None:
-    env = VectorEnvironment({"dynamics": {"kind": "job_shop"}, "observation_type": "field"})
+    env = VectorEnvironment(build_config("job_shop").environment)
     env.reset()
     TabuPlanner().begin(env)
+    env.step_requests(env.state.offer.most)
 
 
 if __name__ == "__main__":

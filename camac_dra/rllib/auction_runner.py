@@ -39,7 +39,10 @@ class AuctionEnvRunner(ArrayEnvRunner):
     def _make_core(self, settings: dict[str, Any], seed: int) -> VectorEnvironment:
         self._rollouts = 1 if self.config.in_evaluation else self.config.rollouts_per_problem
         self._noise = np.random.default_rng(seed)
-        return self.config.env.vectorized(settings, self.num_envs, seed, alike=self._rollouts)
+        core = self.config.env.vectorized(settings, self.num_envs, seed, alike=self._rollouts)
+        core.rewarder.credit = "individual"  # instead of the default for training
+        core.whole_episodes = True
+        return core
 
     def _sample(
         self,
@@ -65,15 +68,19 @@ class AuctionEnvRunner(ArrayEnvRunner):
             raise CapabilityError(
                 f"rl_module_spec: PPOAuctions needs a network from network_spec, got {type(module).__name__}"
             )
-        core.rewarder.credit = "individual"  # the rewards must add up to the team's
-        core.records_steps = False
+        if core.config.credit is not None:
+            core.config.must_have("with PPOAuctions, which sums the agents' rewards", credit="individual")
         return core
 
     def _play(self, core: VectorEnvironment, explore: bool) -> AuctionEpisodes:
-        """Play one episode in every environment."""
-        steps, rewards = zip(*(self._step(core, explore) for _ in range(core.episode_length)), strict=True)
+        """Play one episode in every environment. It counts as its full length, even if it ends early."""
+        rewards = np.zeros((core.episode_length, self.num_envs))
+        steps: list[Bids] = []
+        while not steps or core.state.time:  # the environment resets itself
+            step, rewards[len(steps)] = self._step(core, explore)
+            steps.append(step)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
-        advantages = rollout_advantages(np.stack(rewards), self._rollouts, self.config.gamma)
+        advantages = rollout_advantages(rewards, self._rollouts, self.config.gamma)
         self._log_step_counts(advantages.size, [advantages.size] * core.num_agents)
         return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._modules[0])
 

@@ -12,6 +12,7 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.rllib.env_runner import ArrayEnv
 from camac_dra.training.metrics import CONFLICTS
 from camac_dra.utils.errors import ConfigurationError
 
@@ -79,21 +80,20 @@ class ConflictResolution(RLlibCallback):
                     raise error
 
     @cached_property
-    def _recent(self) -> deque[np.ndarray]:
+    def _recent_conflicts(self) -> deque[np.ndarray]:
         """The rate, the fairness and each agent's ``gave_way`` in the latest episodes."""
         return deque(maxlen=_WINDOW)
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
-        """Record the episode's conflict metrics."""
+        """Log the conflict metrics of the recent episodes."""
         finished_env = env.envs[env_index].unwrapped
         metrics = finished_env.episode_measures
-        self._agent_ids = finished_env.core.agent_ids
-        self._recent.append(np.append([metrics["conflict_rate"], metrics["jain"]], finished_env.gave_way))
-
-    def on_sample_end(self, *, metrics_logger: Any, **kwargs: Any) -> None:
-        """Log the means of the recent episodes. Logging each one would slow short episodes down."""
-        if self._recent:
-            rate, fairness, *gave_way = np.mean(self._recent, axis=0).tolist()
-            by_agent = dict(zip(self._agent_ids, gave_way, strict=True))
-            conflicts = {"rate": rate, "fairness": fairness, "gave_way": by_agent}
-            metrics_logger.log_dict(conflicts, key=CONFLICTS, window=1)
+        self._recent_conflicts.append(
+            np.append([metrics["conflict_rate"], metrics["jain"]], finished_env.gave_way)
+        )
+        if isinstance(env, ArrayEnv) and env_index < env.num_envs - 1:
+            return  # its episodes end together, and logging each would take longer than playing it
+        rate, fairness, *gave_way = np.mean(self._recent_conflicts, axis=0).tolist()
+        by_agent = dict(zip(finished_env.core.agent_ids, gave_way, strict=True))
+        conflicts = {"rate": rate, "fairness": fairness, "gave_way": by_agent}
+        metrics_logger.log_dict(conflicts, key=CONFLICTS, window=1)

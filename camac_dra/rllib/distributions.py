@@ -74,6 +74,7 @@ class Auction:
 
     Its Q rows are whole conflicts, each sorted from the highest bid down. Row i stands for the choice of the
     highest among bid i and the lower bids of its conflict. For a conflict's first row, that is its winner.
+    Scores more than 18 below the highest of their conflict count as equal.
     """
 
     def __init__(self, inputs: torch.Tensor) -> None:

@@ -28,6 +28,7 @@ from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
 COLUMNS = ("order", "machine", "time")
+_STEP_COLUMNS = ("step", "sequence", "seq", "operation", "op", "position")
 OPTIONAL_COLUMNS = ("instance", "optimal_start", "best_known")
 
 # Limits per shop. The simulator holds arrays with the sizes of the two products.
@@ -121,6 +122,7 @@ def _pickled_shops(path: str, limited: bool, _key: object) -> bytes:
         _check_times(subject, shop)
         if limited:
             _check_size(subject, shop)
+            _check_best_known(subject, shop)
     return pickle.dumps(shops)
 
 
@@ -152,6 +154,8 @@ def _read_table(path: str, strict: bool) -> pd.DataFrame:
     operations = pd.DataFrame({"order": _names(trace, "order"), "machine": _names(trace, "machine")})
     operations["instance"] = _instances(path, trace)
     operations["time"] = trace.numbers("time")
+    if strict:
+        _check_sorted(trace, operations)
     if "optimal_start" in trace.columns:
         operations["optimal_start"] = trace.numbers("optimal_start")
     if "best_known" in trace.columns:
@@ -162,6 +166,15 @@ def _read_table(path: str, strict: bool) -> pd.DataFrame:
                 raise
             warn_once(f"{error} The column is ignored.")
     return operations
+
+
+def _check_sorted(trace: Trace, operations: pd.DataFrame) -> None:
+    """Warn if a column that seems to number the steps of a route contradicts the order of the rows."""
+    for column in (name for name in trace.columns if name in _STEP_COLUMNS):
+        steps = pd.to_numeric(pd.Series(trace.text(column, optional=True), dtype=str), errors="coerce")
+        falls = steps.groupby([operations["instance"], operations["order"]], observed=True).diff() < 0
+        if falls.any():
+            trace.warn(f"{column} is ignored: the order of the rows defines a route. Sort them by it.", falls)
 
 
 def _names(trace: Trace, column: str) -> pd.CategoricalIndex:
@@ -225,6 +238,14 @@ def _check_times(subject: str, shop: Shop) -> None:
         raise TraceError(f"{subject} has only times of 0. At least one time must be above 0")
     if np.inf in (total, shop.best_known):
         raise TraceError(f"{subject} has times that are too large to add up. Use a larger unit of time")
+
+
+def _check_best_known(subject: str, shop: Shop) -> None:
+    if shop.reference < (1.0 - 1e-6) * shop.lower_bound:
+        raise TraceError(
+            f"{subject} cannot be done before {shop.lower_bound:g}, but its best known makespan is "
+            f"{shop.reference:g}. Give that in the unit of the times, or leave it out"
+        )
 
 
 def _check_length(path: str, file: TextFile, item: re.Pattern[bytes]) -> None:

@@ -12,9 +12,9 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.online.forecast import ForecastLearner
 from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
 from camac_dra.training.online.slack import OnlineLearner
@@ -66,12 +66,14 @@ def make_online_learner(policy: JointPolicy, agents: Sequence[int], settings: On
 
 
 def untrained_policy(policy: object) -> JointPolicy | None:
-    """Return trained agents' networks with starting weights, or None for a policy without a configuration."""
-    if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
+    """Return forecasting agents with their starting weights, or None for a policy of another design."""
+    if not isinstance(policy, JointPolicy) or not policy.forecasts:
         return None
-    config = policy.config.with_value("training.num_gpus", 0.0)
-    learner = learner_class_for(config)(config, policy.team)
-    return JointPolicy(list(learner.policies.values()), policy.team, policy.config)
+    assert policy.config is not None
+    assert policy.team is not None
+    return JointPolicy(
+        [make_actor(policy.config, policy.team) for _ in policy.actors], policy.team, policy.config
+    )
 
 
 class LearningPolicy:

@@ -47,7 +47,7 @@ Demand = Literal["teams", "snowflake", "mixed_patience", "two_resources", "quart
 
 
 def main_job(seed: int, settings: dict[str, Any]) -> Config:
-    """Return the main job's configuration. The seed determines the training episodes and the demand."""
+    """Return the carbon job's configuration. The seed determines the training episodes and the demand."""
     seeds = {"training.seed": seed, "training.evaluation_seed": 1_000_000 + 10 * seed}
     return build_config("gpu_carbon", {**seeds, "training.report": False, **settings})
 
@@ -84,7 +84,7 @@ class Problem:
         return replace(self, published=published, gpus=856.0, weeks=1, rise=1.0)
 
     def config(self, seed: int, data: Path, folder: Path, settings: dict[str, Any]) -> Config:
-        """Write the traces into ``folder``, and return the main job's configuration set to replay them."""
+        """Write the traces into ``folder``, and return the carbon job's configuration set to replay them."""
         steps = 4 if self.demand == "quarter_hours" else 1  # per hour
         prices = {"gpus": self._prices(self.series, data)}
         if self.demand == "two_resources":

@@ -19,8 +19,9 @@ BENCHMARL ?=
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := third_party simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := job_shop third_party simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
+job_shop := job_shop.py --output $(OUT)/job_shop
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
 market := learning.py --config market --seeds 3

@@ -52,7 +52,7 @@ class Case:
 
     part: str
     name: str
-    problem: Problem | None  # None: the main job
+    problem: Problem | None  # None: the carbon job
     rivals: tuple[str, ...] = (*RULES, PLANNER)
     others: tuple[str, ...] = ()
 

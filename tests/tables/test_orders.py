@@ -144,6 +144,13 @@ def test_likely_mistakes_cause_a_warning(file: Path, caplog: pytest.LogCaptureFi
     assert "line 3: the last route is shorter" in caplog.text
 
 
+def test_rows_that_contradict_a_step_column_get_a_warning(
+    file: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    read(file, "order,Step,machine,time\na,20,mill,1\nb,10,mill,1\na,10,saw,1\n")
+    assert "line 4: step is ignored" in caplog.text
+
+
 def test_invalid_best_known_is_ignored_without_limits(file: Path) -> None:
     assert read(file, BEST + "z,a,m,1,open\n", limited=False)[0].best_known is None
 
@@ -156,6 +163,7 @@ def test_invalid_best_known_is_ignored_without_limits(file: Path) -> None:
         (HEADER + "a,m,1\n\na,m,-1\n", "line 4: time must be a finite number, zero or more"),
         (HEADER + "a,m,0\n", "only times of 0"),
         (HEADER + "a,m,1e308\nb,n,1e308\n", "too large to add up"),
+        (BEST + "z,a,m,13,2\n", "cannot be done before 13"),
         (BEST + "z,a,m,1,0\n", "line 2: best_known must be above 0"),
         (BEST + "z,a,m,1,5\nz,b,m,1,6\n", "line 3: best_known must be the same"),
         ("0 2\n", "line 1: expected the numbers of orders and machines"),

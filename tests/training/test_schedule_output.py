@@ -10,13 +10,13 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables.shop import Shop
+from camac_dra.tables.shop import Schedule, Shop
 from camac_dra.training.evaluation.schedules import check_schedule_path, gantt_chart, write_schedules
 from camac_dra.utils.errors import ConfigurationError, OutputError
 
 TIMES = np.array([[0.0, 0.1 + 0.2], [2.0, 123456789.0]])
 SHOP = Shop("monday", ("4711",), ("drill", "saw"), np.array([0, 0]), np.array([1, 0]), np.diff(TIMES)[:, 0])
-CHART = gantt_chart(SHOP, {"trained": TIMES})
+CHART = gantt_chart({"trained": Schedule(SHOP, TIMES)})
 
 
 def read_rows(path: Path) -> list[list[str]]:
@@ -26,8 +26,12 @@ def read_rows(path: Path) -> list[list[str]]:
 
 def test_every_policy_and_shop_is_written_exactly(tmp_path: Path) -> None:
     path = tmp_path / "new" / "week.1.csv"
-    schedules = {"trained": [TIMES, TIMES + 1], "rule": [TIMES + 2, TIMES.astype(int) + 3]}
-    picture = write_schedules(path, [SHOP, replace(SHOP, name="friday")], schedules, CHART)
+    friday = replace(SHOP, name="friday")
+    schedules = {
+        "trained": [Schedule(SHOP, TIMES), Schedule(friday, TIMES + 1)],
+        "rule": [Schedule(SHOP, TIMES + 2), Schedule(friday, TIMES + 3)],
+    }
+    picture = write_schedules(path, schedules, CHART)
     rows = [",".join(row) for row in read_rows(path)]
     assert rows[1] == "trained,monday,4711,saw,0,0.30000000000000004"
     assert rows[::2] == [
@@ -49,7 +53,7 @@ def test_every_policy_and_shop_is_written_exactly(tmp_path: Path) -> None:
 def test_names_are_unchanged_unless_they_are_formulas(tmp_path: Path, name: str, prefix: str) -> None:
     path = tmp_path / "a.csv"
     shop = replace(SHOP, name=name, orders=(name,), machines=("drill", name))
-    write_schedules(path, [shop], {name: [TIMES]}, CHART)
+    write_schedules(path, {name: [Schedule(shop, TIMES)]}, CHART)
     assert read_rows(path)[1][:4] == [prefix + name] * 4
     assert pd.read_csv(path, dtype=str)["order"].tolist() == [prefix + name] * 2
 
@@ -57,7 +61,7 @@ def test_names_are_unchanged_unless_they_are_formulas(tmp_path: Path, name: str,
 def test_nothing_is_written_if_the_chart_cannot_be_rendered(tmp_path: Path) -> None:
     chart = Mock(svg=Mock(side_effect=MemoryError("chart")))
     with pytest.raises(MemoryError, match="chart"):
-        write_schedules(tmp_path / "a.csv", [SHOP], {"trained": [TIMES]}, chart)
+        write_schedules(tmp_path / "a.csv", {"trained": [Schedule(SHOP, TIMES)]}, chart)
     assert not list(tmp_path.iterdir())
 
 

@@ -48,7 +48,7 @@ def open_plant(
     prices = None if price_file is None else _open_prices(price_file, path, environment)
     if path is None:
         simulated = SimulatedPlant(environment, seed)
-        simulated.env.records_steps = False
+        simulated.env.whole_episodes = True
         return simulated
     is_builtin = ":" in path
     plant = (

@@ -27,6 +27,7 @@ from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.online_learning import learns_online, make_online_settings
 from camac_dra.training.persistence.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -93,6 +94,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
     steps = _deployed_problem(config).max_episode_length if request.steps is None else request.steps
+    if (note := task_for(config).describe_deployment()) is not None:
+        say(note)
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
@@ -119,12 +122,13 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             )
         )
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
-        say(f"Making {steps} decision{'s' * (steps > 1)}")
+        ends_early = request.steps is None and plant.env.dynamics.makes_schedules
+        say(f"Making {'at most ' * ends_early}{steps} decision{'s' * (steps > 1)}")
         grants: list[np.ndarray] = []
         if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
-            deployment.run(steps, lambda: bool(stop))
+            deployment.run(steps, lambda: bool(stop or (ends_early and plant.env.schedules)))
         except PlantError as error:
             failures.append(error)
         summary = deployment.summary()

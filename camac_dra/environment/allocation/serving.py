@@ -50,7 +50,7 @@ def whole(
     """
     envs, agents = requesters(requests)
     if order is not None:
-        line = np.lexsort((np.broadcast_to(order, requests.shape[:2])[envs, agents], envs))
+        line = np.lexsort((_rows(order, envs, agents), envs))
         agents = agents[line]
     return _serve_whole(requests, capacity, groups, envs, agents)
 
@@ -61,11 +61,16 @@ def requesters(requests: FloatArray) -> tuple[np.ndarray, np.ndarray]:
     return np.divmod(np.flatnonzero(totals > 0.0), requests.shape[1])
 
 
+def _rows(values: FloatArray, envs: np.ndarray, agents: np.ndarray) -> FloatArray:
+    """Look up Q pairs in ``values`` (B or 1, N or 1, ...)."""
+    return values[envs % values.shape[0], agents % values.shape[1]]
+
+
 def _serve_whole(
     requests: FloatArray, capacity: FloatArray, groups: Groups, envs: np.ndarray, agents: np.ndarray
 ) -> FloatArray:
     """Grant the Q listed requests in turn, each if it still fits. ``envs`` must be sorted."""
-    left = np.broadcast_to(capacity, (len(requests), groups.num_groups, requests.shape[2])) * (1.0 + _FULL)
+    left = np.full((len(requests), groups.num_groups, requests.shape[2]), capacity * (1.0 + _FULL))
     grants = np.zeros(requests.shape)
     num_turns = 1
     while len(envs):
@@ -83,8 +88,8 @@ def _serve_whole(
             grants[envs[rows], agents[rows]] = amounts[rows]
         # A request that does not fit now never will. Filtering after every turn would cost more than
         # serving, so the number of turns doubles in each round.
-        room = np.broadcast_to(groups.min_or_default(left, np.inf), requests.shape)
-        is_open &= over_resources(np.logical_and, (amounts <= room[envs, agents])[None]).ravel()
+        room = _rows(groups.min_or_default(left, np.inf), envs, agents)
+        is_open &= over_resources(np.logical_and, (amounts <= room)[None]).ravel()
         envs, agents = envs[is_open], agents[is_open]
         num_turns *= 2
     return grants
@@ -113,16 +118,15 @@ def highest_bid(
     if most is None:
         scale = requests.max(axis=1)[envs]  # (Q, R)
     else:
-        most = np.broadcast_to(most, requests.shape)
-        scale = most[envs, agents]
+        scale = _rows(most, envs, agents)
     parts = requests[envs, agents] / np.where(scale > 0.0, scale, np.inf)
     bids = np.round(over_resources(np.maximum, parts[None]).ravel(), 9)  # rounding keeps equal levels tied
-    ties = () if order is None else (np.broadcast_to(order, requests.shape[:2])[envs, agents],)
+    ties = () if order is None else (_rows(order, envs, agents),)
     line = np.lexsort((*ties, -bids, envs))
     if most is None:
         return _serve_whole(requests, capacity, groups, envs[line], agents[line])
     line = line[bids[line] > 0.0]
-    return _serve_whole(most, capacity, groups, envs[line], agents[line])
+    return _serve_whole(np.broadcast_to(most, requests.shape), capacity, groups, envs[line], agents[line])
 
 
 def in_whole_units(

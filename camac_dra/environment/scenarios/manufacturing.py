@@ -148,7 +148,10 @@ class Manufacturing(Dynamics):
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
     num_features = 10
-    next_step = ("For shorter makespans and shops of any size, train the job shop", "--config job_shop")
+    closing_advice = (
+        "To minimise the makespan without machine failures, the job shop does better",
+        "--config job_shop",
+    )
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given.

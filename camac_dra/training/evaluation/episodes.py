@@ -161,7 +161,7 @@ def evaluate(
     schedules: list[Schedule] = []
     for index, (problem, size) in enumerate(batches):
         env = make_env(problem, size, agreement=agreement, autoreset=False)
-        env.records_steps = False
+        env.whole_episodes = True
         if preference is not None:
             env.set_preference(preference)
         env.reset(_batch_seed(seed, index))
@@ -197,9 +197,9 @@ def _play(
     """Play the running episodes to their end, and yield the finished share from time to time."""
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = StepBudget(math.ceil(env.episode_length / stride))
-    while env.state.time < env.episode_length:
+    while True:
         with pace.step():
-            for _ in range(min(stride, env.episode_length - env.state.time)):
+            for _ in range(stride):
                 before = env.state
                 result = env.step_requests(policy.requests(env))
                 if watch is not None:
@@ -208,6 +208,8 @@ def _play(
                     bookkeeper.add(before.price, result.info)
                 release_freed_memory(env.state.time)
                 check_time_left()
+                if result.episodes:
+                    return
         yield env.state.time / env.episode_length
 
 

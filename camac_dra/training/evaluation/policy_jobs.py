@@ -14,7 +14,7 @@ from camac_dra.utils.schema import Config
 class PolicyJob:
     """The evaluation of a run's best policy on the held-out episodes, without online learning."""
 
-    untrained: bool = False  # whether the agents go back to their starting weights
+    untrained: bool = False  # whether forecasting agents go back to their starting weights
     price_published: str | None = None  # replaces the scenario's option of this name
     checkpoint: Path | None = field(default=None, compare=False)  # the policy, for another process
 

@@ -117,6 +117,10 @@ class Task(ABC):
             f"on {episodes} held-out episode{'s' * (episodes > 1)}"
         )
 
+    def describe_deployment(self) -> str | None:
+        """Return a note on the part of the test data that a deployment plays, if it needs one."""
+        return None
+
     def heuristics(self) -> Mapping[str, type[Heuristic]]:
         """Return the heuristics that ``--heuristics`` may select, by name."""
         return {}

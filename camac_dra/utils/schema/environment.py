@@ -252,7 +252,8 @@ class EnvironmentConfig(ForeignProblem):
     max_multiple: Positive | None = setting(
         3.0,
         "Set the largest request, in fair shares. If null, which is the default with a protocol, an agent "
-        "can request all of its pending demand, up to its limit.",
+        "can request all of its pending demand, up to its limit. It does not apply to action_type "
+        "priority.",
         If.NO_BIDS,
     )
     seed: Seed = setting(0, "This seed is used if none is passed to reset or to the trainer.")

@@ -11,7 +11,7 @@ from camac_dra.utils.compilation import compiled, inlined
 NODE = np.uint32  # unsigned, which spares Numba a test for negative indices in every look-up
 
 
-class Shop(NamedTuple):
+class Operations(NamedTuple):
     """The J operations to schedule, sorted by order and then by position in the route."""
 
     order: np.ndarray  # (J,)
@@ -41,7 +41,7 @@ class Graph(NamedTuple):
     is_delayed: np.ndarray  # (V,) work space of `swap`
 
 
-def build_graph(shop: Shop, sequence: np.ndarray) -> Graph:
+def build_graph(shop: Operations, sequence: np.ndarray) -> Graph:
     """Return the graph in which every machine takes its operations in the order of ``sequence`` (J,)."""
     J, N = len(shop.time), len(shop.order_ready)
     V = J + N + len(shop.machine_ready)

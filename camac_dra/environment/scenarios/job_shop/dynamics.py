@@ -2,7 +2,7 @@
 
 A machine is auctioned when it is idle and an order waits for it. `events` describes the state and the clock.
 
-Axes: B environments, N orders, M machines, A auctions.
+Axes: B environments, N orders, M machines.
 """
 
 from __future__ import annotations
@@ -28,7 +28,9 @@ from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.tables.shop import Schedule, Shop
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.algorithms import AUCTION_RULES
 from camac_dra.utils.schema.base import Section
+from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
@@ -39,7 +41,7 @@ class JobShop(Dynamics):
     heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
     num_features = len(FEATURES)
     makes_schedules = True
-    next_step = (
+    closing_advice = (
         "Next, schedule your own orders (a table of order,machine,time)",
         "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
     )
@@ -56,6 +58,7 @@ class JobShop(Dynamics):
         return {
             "num_agents": orders,
             "agent_names": list(shops[0].orders) if is_named else None,
+            "weights": [1.0] * orders,  # drawing them would make a shop's real times depend on its batch
             "num_resources": machines,
             "resource_limits": dict.fromkeys(shops[0].machines if is_named else machine_names(machines), 1.0),
             "max_episode_length": operations,
@@ -80,10 +83,10 @@ class JobShop(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given; see `Settings.read`."""
         super().__init__(problem, constraints, num_envs)
-        if constraints.num_groups > 1 or (constraints.capacity != 1.0).any():
+        problem.must_have("in a job shop", **AUCTION_RULES)
+        if problem.constraints != ConstraintsConfig():
             raise ConfigurationError(
-                "environment.constraints: must define no groups in a job shop, where all orders share every "
-                "machine"
+                "environment.constraints: must be empty in a job shop, where all orders share every machine"
             )
         self._file = self.settings.read()
         self._shops: list[Shop] = []  # of the running episodes
@@ -115,31 +118,35 @@ class JobShop(Dynamics):
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
-        bidders = find_bidders(_view(world), _auctions(world))
+        bidders = find_bidders(_view(world), world["on_offer"])
         return Offer(at_next_machine(world, bidders), order=world["running"] * 1.0)
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
-        return describe_bidders(_view(state.world), _auctions(state.world))
+        return describe_bidders(_view(state.world), state.world["on_offer"])
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Hand the machines to the winners, and advance to the next end of an operation.
+        """Hand the machines to the winners, and advance to the next auction.
 
         Demand is measured in operations. When the last one ends, a share of it that equals the gap is lost.
         """
         assigned = events.assign_machines(world, entries(grants, world["machine"]) > FULL_GRANT)
-        after = events.run_to_next_end(assigned, self.settings.sigma)
-        waiting = events.is_waiting(after)
-        after["arrived"] = waiting & assigned["running"]
-        finishes = assigned["running"].any(axis=1) & ~(waiting | after["running"]).any(axis=1)  # (B,)
+        after = events.run_to_next_auction(assigned, self.settings.sigma)
+        after["arrived"] = events.is_waiting(after) & assigned["running"]
+        finishes = world["on_offer"].any(axis=1) & ~after["on_offer"].any(axis=1)  # (B,)
         lost = np.zeros(grants.shape)
-        lost[finishes, :, 0] = world["length"][finishes] * self.figures(after)["gap"][finishes, None]
+        if finishes.any():
+            lost[finishes, :, 0] = world["length"][finishes] * self.figures(after)["gap"][finishes, None]
         return after, Outcome(
             demanded=at_next_machine(world, world["arrived"]),
             served=at_next_machine(world, assigned["begun"] > world["begun"]),
             waiting=at_next_machine(world, events.is_waiting(assigned)),
             lost=lost,
         )
+
+    def is_finished(self, world: World) -> bool:
+        """Return whether every shop is done."""
+        return not world["on_offer"].any()
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, and its relative excess over `Shop.reference`."""
@@ -153,15 +160,6 @@ class JobShop(Dynamics):
             start = world["starts"][cells]
             schedules.append(Schedule(shop, np.column_stack([start, start + world["real_times"][cells]])))
         return tuple(schedules)
-
-
-def _auctions(floor: World) -> np.ndarray:
-    """Return the environment and the machine (A, 2) of each idle machine for which an order waits."""
-    num_machines = floor["holder"].shape[1]
-    cells = floor["machine"] + num_machines * np.arange(len(floor["holder"]))[:, None]
-    queues = np.bincount(cells[events.is_waiting(floor)], minlength=floor["holder"].size)
-    auctioned = np.flatnonzero((queues > 0) & (floor["holder"].ravel() == events.IDLE))
-    return np.column_stack(np.divmod(auctioned, num_machines))
 
 
 def _view(floor: World) -> ShopView:

@@ -1,4 +1,4 @@
-"""Reservations and uncertain times on the `shop_floor`. The clock stops whenever an operation ends.
+"""Reservations and uncertain times on the `shop_floor`. The clock runs from one auction to the next.
 
 Every step ends at least one operation, so a shop needs at most one step per operation. The floor's ``times``
 are the planned ones, and its ``ready`` and ``free`` are expectations. It has these further entries:
@@ -8,6 +8,7 @@ are the planned ones, and its ``ready`` and ``free`` are expectations. It has th
 - ``starts`` (B, N, L + 1): the start times of the operations that have begun;
 - ``running`` (B, N): whether an order is being processed;
 - ``holder`` (B, M): the order that a machine processes or waits for, or `IDLE`;
+- ``on_offer`` (B, M): whether a machine is idle although an order waits for it;
 - ``real_times`` (B, N, L + 1) and ``real_ready`` (B, N): the truth, which no policy may read.
 
 Axes: B environments, N orders, L operations per order, M machines.
@@ -16,6 +17,7 @@ Axes: B environments, N orders, L operations per order, M machines.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
@@ -23,6 +25,7 @@ from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.tables.shop import Shop
+from camac_dra.utils.compilation import compiled, inlined
 
 IDLE = -1
 _SIMULTANEOUS = 1e-9  # in mean operation times; closer ends differ only by rounding
@@ -42,8 +45,10 @@ def open_floor(
         real[cells] = real_times[index]
         route[cells] = shop.machine
     floor = shop_floor.initial_floor(times, route, num_machines)
+    length = np.array([np.bincount(shop.order, minlength=num_orders) for shop in shops])
     return floor | {
-        "length": np.array([np.bincount(shop.order, minlength=num_orders) for shop in shops]),
+        "length": length,
+        "on_offer": shop_floor.at_next_machine(floor, length > 0).any(axis=1),
         "mean": np.array([shop.time.mean() for shop in shops]),
         "starts": np.zeros(floor["times"].shape),
         "running": np.zeros(size[:2], bool),
@@ -64,9 +69,9 @@ def assign_machines(floor: World, winners: np.ndarray) -> World:
     If a shop would stand still, its first waiting order starts, so any bids give a complete schedule.
     """
     waiting = is_waiting(floor)
-    stalled = np.flatnonzero(waiting.any(axis=1) & ~(floor["running"] | winners).any(axis=1))
-    winners = winners.copy()
-    winners[stalled, waiting[stalled].argmax(axis=1)] = True
+    stalled = waiting & ~(floor["running"] | winners).any(axis=1, keepdims=True)
+    if stalled.any():
+        winners = winners | (stalled & (stalled.cumsum(axis=1) == 1))
     holder = floor["holder"].copy()
     env_index, order = np.nonzero(winners)
     holder[env_index, floor["machine"][env_index, order]] = order
@@ -86,27 +91,69 @@ def assign_machines(floor: World, winners: np.ndarray) -> World:
     }
 
 
-def run_to_next_end(floor: World, sigma: float) -> World:
-    """Advance to the next end of an operation, and release the machines that its order held."""
-    ends = np.where(floor["running"], floor["real_ready"], np.inf)
-    ended = floor["running"] & (ends <= (ends.min(axis=1) + _SIMULTANEOUS * floor["mean"])[:, None])
-    running = floor["running"] & ~ended
-    clock = np.where(running, 0.0, floor["real_ready"]).max(axis=1)
+def run_to_next_auction(floor: World, sigma: float) -> World:
+    """End at least one operation, and go on until an order waits at an idle machine or the shop is done."""
+    floor = floor | {name: floor[name].copy() for name in ("clock", "running", "holder")}
+    floor["on_offer"] = np.zeros(floor["holder"].shape, bool)
+    _run_shops(_Progress(*(floor[name] for name in _Progress._fields)))
+    clock, running, holder = floor["clock"], floor["running"], floor["holder"]
     ready = np.where(running, floor["ready"], floor["real_ready"])
     if sigma:
         env_index, order = np.nonzero(running)
         operation = env_index, order, floor["begun"][running] - 1
         start = floor["starts"][operation]
         ready[running] = start + expected_time(floor["times"][operation], clock[env_index] - start, sigma)
-    is_held = (floor["holder"] != IDLE) & entries(running, floor["holder"])
-    return floor | {
-        "clock": clock,
-        "before": floor["clock"],
-        "running": running,
-        "ready": ready,
-        "holder": np.where(is_held, floor["holder"], IDLE),
-        "free": np.where(is_held, entries(ready, floor["holder"]), clock[:, None]),
-    }
+    return floor | {"ready": ready, "free": np.where(holder == IDLE, clock[:, None], entries(ready, holder))}
+
+
+class _Progress(NamedTuple):
+    """The entries of a floor that the passing of time reads or changes."""
+
+    clock: np.ndarray
+    mean: np.ndarray
+    running: np.ndarray
+    real_ready: np.ndarray
+    begun: np.ndarray
+    length: np.ndarray
+    machine: np.ndarray
+    holder: np.ndarray
+    on_offer: np.ndarray
+
+
+@compiled
+def _run_shops(floor: _Progress) -> None:
+    for env in range(len(floor.clock)):
+        while _end_next_operations(floor, env) and not _offer_machines(floor, env):
+            pass
+
+
+@inlined
+def _end_next_operations(floor: _Progress, env: int) -> bool:
+    """End one shop's earliest operations, and release their machines. Return False if none was running."""
+    running, ends, holder = floor.running[env], floor.real_ready[env], floor.holder[env]
+    earliest = np.inf
+    for order in range(len(running)):
+        if running[order]:
+            earliest = min(earliest, ends[order])
+    for order in range(len(running)):
+        if running[order] and ends[order] <= earliest + _SIMULTANEOUS * floor.mean[env]:
+            running[order] = False
+            floor.clock[env] = max(floor.clock[env], ends[order])
+    for machine in range(len(holder)):
+        if holder[machine] != IDLE and not running[holder[machine]]:
+            holder[machine] = IDLE
+    return earliest < np.inf
+
+
+@inlined
+def _offer_machines(floor: _Progress, env: int) -> bool:
+    """Mark one shop's idle machines for which an order waits, and return whether there are any."""
+    found = False
+    for order, machine in enumerate(floor.machine[env]):
+        waits = not floor.running[env, order] and floor.begun[env, order] < floor.length[env, order]
+        if waits and floor.holder[env, machine] == IDLE:
+            floor.on_offer[env, machine] = found = True
+    return found
 
 
 def draw_real_times(planned: np.ndarray, sigma: float, rng: np.random.Generator) -> np.ndarray:

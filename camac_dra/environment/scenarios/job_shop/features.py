@@ -3,7 +3,7 @@
 All features are ratios, or times in units of the shop's mean operation time, so one policy serves shops of
 any size and unit. `outlook` defines heads, tails and criticality.
 
-Axes: B environments, N orders, A auctions, X features.
+Axes: B environments, N orders, M machines, X features.
 """
 
 from __future__ import annotations
@@ -62,31 +62,31 @@ class _Contest(NamedTuple):
 
 
 @compiled
-def find_bidders(shops: ShopView, auctions: np.ndarray) -> np.ndarray:
+def find_bidders(shops: ShopView, on_offer: np.ndarray) -> np.ndarray:
     """Return the mask (B, N) of the orders that arrive before any other could have finished at the machine.
 
-    Every array of ``shops`` has a leading axis B. ``auctions`` (A, 2) lists environments and machines.
+    Every array of ``shops`` has a leading axis B. ``on_offer`` (B, M) marks the auctioned machines.
     """
     may_bid = np.zeros(shops.begun.shape, np.bool_)
     buffer = np.empty(may_bid.shape[1], np.int64)
-    for env, machine in auctions:
+    for env, machine in np.argwhere(on_offer):
         for order in buffer[: _list_bidders(_shop_at(shops, env), machine, buffer)]:
             may_bid[env, order] = True
     return may_bid
 
 
-def describe_bidders(shops: ShopView, auctions: np.ndarray) -> np.ndarray:
+def describe_bidders(shops: ShopView, on_offer: np.ndarray) -> np.ndarray:
     """Return the features (B, N, X) of the orders of `find_bidders`. They are zero without a rival."""
     features = np.zeros((*shops.begun.shape, len(FEATURES)), np.float32)
     outlook = empty_outlook(shops.begun.shape[1], shops.busy.shape[1])
-    _describe_auctions(shops, auctions, outlook, features.view(_ROW))
+    _describe_auctions(shops, on_offer, outlook, features.view(_ROW))
     return features
 
 
 @compiled
-def _describe_auctions(shops: ShopView, auctions: np.ndarray, outlook: Outlook, rows: np.ndarray) -> None:
+def _describe_auctions(shops: ShopView, on_offer: np.ndarray, outlook: Outlook, rows: np.ndarray) -> None:
     buffer = np.empty(rows.shape[1], np.int64)
-    for env, machine in auctions:
+    for env, machine in np.argwhere(on_offer):
         shop = _shop_at(shops, env)
         bidders = buffer[: _list_bidders(shop, machine, buffer)]
         if len(bidders) < 2:

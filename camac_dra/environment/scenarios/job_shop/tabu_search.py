@@ -15,7 +15,7 @@ import numpy as np
 from camac_dra.environment.scenarios.job_shop.disjunctive_graph import (
     NODE,
     Graph,
-    Shop,
+    Operations,
     build_graph,
     can_swap,
     estimate_swap,
@@ -73,7 +73,7 @@ def tabu_search(
     """
     if len(time) <= 1:
         return np.arange(len(time))
-    shop = Shop(
+    shop = Operations(
         dense(order, np.int64),
         dense(machine, np.int64),
         dense(time),
@@ -103,14 +103,14 @@ def _chunks(start: int, stop: int, work_per_step: int) -> Iterator[tuple[int, in
         yield first, min(first + size, stop)
 
 
-def _work_remaining(shop: Shop) -> np.ndarray:
+def _work_remaining(shop: Operations) -> np.ndarray:
     """Return the time (J,) of each operation plus the rest of its route."""
     total = np.cumsum(shop.time)
     final = np.cumsum(np.bincount(shop.order)) - 1
     return total[final[shop.order]] - total + shop.time
 
 
-def _lower_bound(shop: Shop) -> float:
+def _lower_bound(shop: Operations) -> float:
     """Return the longest order or the largest sum of a machine's head, load and tail, whichever is larger."""
     remaining = _work_remaining(shop)
     order_end = shop.order_ready[shop.order] + np.bincount(shop.order, shop.time)[shop.order]
@@ -122,7 +122,7 @@ def _lower_bound(shop: Shop) -> float:
     return float(max((head + remaining).max(), (least_head + load + least_tail)[shop.machine].max()))
 
 
-def _most_work_remaining(shop: Shop, tolerance: float) -> np.ndarray:
+def _most_work_remaining(shop: Operations, tolerance: float) -> np.ndarray:
     """Return the sequence (J,) of the non-delay schedule that prefers the order with the most work left."""
     shop = shop._replace(order_ready=shop.order_ready.copy(), machine_ready=shop.machine_ready.copy())
     pending = np.flatnonzero(np.diff(shop.order, prepend=-1))
@@ -135,7 +135,7 @@ def _most_work_remaining(shop: Shop, tolerance: float) -> np.ndarray:
 
 @compiled
 def _dispatch(
-    shop: Shop, pending: np.ndarray, priority: np.ndarray, tolerance: float, sequence: np.ndarray
+    shop: Operations, pending: np.ndarray, priority: np.ndarray, tolerance: float, sequence: np.ndarray
 ) -> None:
     """Fill ``sequence``, advancing the release times and each order's ``pending`` operation (-1 if none)."""
     for step in range(len(sequence)):
@@ -154,7 +154,7 @@ def _dispatch(
         pending[winner] = operation + 1 if continues else -1
 
 
-def _run_rounds(shop: Shop, search: _Search, moves: int, rng: np.random.Generator) -> None:
+def _run_rounds(shop: Operations, search: _Search, moves: int, rng: np.random.Generator) -> None:
     """Improve ``search.best_sequence`` until the moves are spent or the target is reached."""
     graph = build_graph(shop, search.best_sequence)
     best = graph.end[graph.final].max()

@@ -27,7 +27,6 @@ from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:
-    from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.allocation_result import Comparison
     from camac_dra.training.evaluation.competition import Champion
 
@@ -97,8 +96,9 @@ class AllocationTask(Task):
         seconds = training.evaluation_time_limit
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
-        compares_untrained = isinstance(policy, JointPolicy) and self._compares_untrained(policy)
-        expect_stages(1 + (learning is not None) + compares_untrained + len(self.baseline_jobs(heuristics)))
+        untrained = self.untrained(policy)
+        variants = [variant for variant in (policy, learning, untrained) if variant is not None]
+        expect_stages(len(variants) + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
         results = [policy_result(PolicyJob(), policy, self.config, background)]
         left_out = {}
@@ -116,9 +116,9 @@ class AllocationTask(Task):
             if learning is not None:
                 add_variant(LEARNING, partial(evaluate, learning, self.config.held_out(), episodes, seed))
             baselines = run_baselines(self, heuristics, background)
-            if compares_untrained:
+            if untrained is not None:
                 job = PolicyJob(untrained=True)
-                add_variant(UNTRAINED, partial(policy_result, job, policy, self.config, background))
+                add_variant(UNTRAINED, partial(policy_result, job, untrained, self.config, background))
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -127,8 +127,11 @@ class AllocationTask(Task):
             rows, baselines.reference, played, seed, left_out | baselines.left_out, run, action_mode=mode
         )
 
-    def _compares_untrained(self, policy: JointPolicy) -> bool:
-        return policy.forecasts
+    def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
+        """Return ``policy`` with starting weights, or None if the comparison has no such row."""
+        from camac_dra.training.online_learning import untrained_policy
+
+        return untrained_policy(policy)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -15,7 +15,7 @@ from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import EnvironmentConfig
 
 if TYPE_CHECKING:
-    from camac_dra.models.acting import JointPolicy
+    from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.tables.shop import Shop
     from camac_dra.training.evaluation.allocation_result import Comparison
 
@@ -36,12 +36,27 @@ class SchedulingTask(AllocationTask):
         count = len(_shops_in(self.config.environment.held_out())[:limit]) or limit
         return f"Comparing with {len(heuristics)} baselines on {count} shop{'s' * (count > 1)}"
 
+    def describe_deployment(self) -> str | None:
+        """Name the deployed shop, if the file has others."""
+        shops = _shops_in(self.config.environment.held_out())
+        if len(shops) < 2:
+            return None
+        return f"Deploying on {shops[0].name}, the first of {len(shops)} shops; evaluate schedules them all"
+
     def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Return only the heuristics."""
         return [job for job in super().baseline_jobs(heuristics) if job != OPTIMUM]
 
-    def _compares_untrained(self, policy: JointPolicy) -> bool:
-        return policy.config is not None
+    def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
+        """Return trained agents' network with random weights, drawn from the seed of their training."""
+        from camac_dra.models.acting import JointPolicy
+        from camac_dra.training.algorithms.learner import learner_class_for
+
+        if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
+            return None
+        config = policy.config.with_value("training.num_gpus", 0.0)
+        learner = learner_class_for(config)(config, policy.team)
+        return JointPolicy(list(learner.policies.values()), policy.team, config)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

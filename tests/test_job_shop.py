@@ -1,0 +1,162 @@
+"""The commands of ``make train``: train, deploy, compare, and schedule one's own orders."""
+
+import json
+import re
+from contextlib import redirect_stdout
+from io import StringIO
+
+import h5py
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+from camac_dra.deployment.runtime.deployment import Deployment
+from camac_dra.models import load_policy
+from camac_dra.run import main
+from camac_dra.utils.config.config_loader import build_config
+from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
+from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
+
+pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
+SHORT = (
+    "--config job_shop --environment.dynamics.options.shapes [[6,4],[5,5]] "
+    "--environment.dynamics.options.tabu_moves 5000 --training.total_envs 32 --training.batch_size 256 "
+    "--training.evaluation_episodes 4 --training.evaluation_interval 1 --training.name run"
+).split()
+
+
+def command(*words):
+    """Run a command that must succeed, and return its output on one line."""
+    with redirect_stdout(StringIO()) as output:
+        assert main(list(map(str, words))) == 0
+    return " ".join(output.getvalue().split())
+
+
+@pytest.fixture(scope="module")
+def trained(ray_session, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("job_shop")
+    return folder / "run", command(*SHORT, "--deploy", "--training.num_episodes", 320, "--storage", folder)
+
+
+@pytest.fixture
+def orders(tmp_path):
+    return awkward_orders(tmp_path / "orders.csv", 0)
+
+
+@pytest.mark.smoke
+def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
+    run, screen = trained
+    expected = (
+        "first 4 of 80 shops.*gap to best known.*Verdict: .*loss against tabu.*decisions by.*Next, .*--data"
+    )
+    assert re.search(expected, screen)
+    stored = json.loads((run / "comparison.json").read_text())
+    gaps = {row["name"]: row["measures"]["gap"] for row in stored["rows"]}
+    assert gaps["tabu"] < gaps["trained"] < min(gaps["untrained"], gaps["random"], gaps["spt"])
+    assert stored["gap_reference"] == "best_known"
+    assert stored["instances"][0]["best_known"] == 1231
+    assert "tabu: makespan" in (run / "report.html").read_text()
+
+    events = EventAccumulator(str(run)).Reload()
+    assert [point.step for point in events.Scalars("0_overview/0_gap")] == list(range(0, 8001, 800))
+    for name in ("rate", "fairness", "gave_way"):
+        assert 0.0 < events.Scalars(f"conflicts/{name}")[-1].value <= 1.0 + 1e-6
+    for rival in ("tabu", stored["verdict"]["rival"]):
+        assert (
+            len(EventAccumulator(str(run / f"best_rule_{rival}")).Reload().Scalars("0_overview/0_gap")) == 2
+        )
+
+    schedule = tmp_path / "schedule.csv"
+    command("evaluate", "--checkpoint", run, "--heuristics", "none", "--schedule", schedule)
+    checked = checked_makespans(root / "camac_dra/environment/data/job_shop/taillard.csv.gz", schedule)
+    assert checked["trained"] == {shop["name"]: shop["makespans"]["trained"] for shop in stored["instances"]}
+    assert read_rows(run / "deployed" / "schedule.csv") == read_rows(schedule)[:225]
+
+
+@pytest.mark.parametrize("size", [None, "full"])
+def test_the_shipped_runs_validate_at_least_ten_times(size):
+    training = build_config("job_shop", size=size).training
+    assert training.num_episodes >= 10 * training.evaluation_interval * training.total_envs
+
+
+def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
+    schedule, record = orders.with_name("schedule.csv"), orders.with_name("record.hdf5")
+    screen = command(
+        "evaluate", "--checkpoint", trained[0], "--data", orders, "--schedule", schedule, "--record", record
+    )
+    assert re.match("4 shops, not seen in training .* gap to lower bound", screen)
+    checked = checked_makespans(orders, schedule)
+    assert {*checked} == {"trained", "untrained", "random", "spt", "fifo", "mwkr", "fdd_mwkr", "tabu"}
+    assert all(len(shops) == 4 for shops in checked.values())
+    assert "m2" in schedule.with_suffix(".svg").read_text()
+    with h5py.File(record) as file:
+        assert {int(number) for numbers in file["episodes"].values() for number in numbers} == {0, 1, 2, 3}
+
+
+def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, orders, monkeypatch):
+    def kill_once(deployment):
+        if deployment.plant.env.state.time == 3:
+            deployment.fleet.kill(0)
+
+    monkeypatch.setattr(Deployment, "_inject_faults", kill_once)
+    schedule = orders.with_name("schedule.csv")
+    screen = command(
+        "deploy",
+        "--checkpoint",
+        trained[0],
+        "--data",
+        orders,
+        "--schedule",
+        schedule,
+        "--agents_per_actor",
+        4,
+    )
+    assert re.search(r"Fallbacks: \d+ dead.* 1 deaths", screen)
+    assert list(checked_makespans(orders, schedule)["trained"]) == ["s0"]
+
+
+def test_a_run_on_own_orders_resumes_with_a_remote_runner_and_two_learners(ray_cluster, orders, tmp_path):
+    screen = command(
+        *SHORT, "--data", orders, "--training.num_episodes", 32, "--training.output_dir", tmp_path
+    )
+    assert "Not held out: the agents were trained on 4 of these shops" in screen
+    assert "not seen" not in screen
+    processes = ("--num_workers", 1, "--training.num_learners", 2, "--model.learning_rate", 1e-5)
+    command("resume", tmp_path / "run", "--training.num_episodes", 96, *processes)
+    first, last = (load_policy(tmp_path / f"run/checkpoints/iteration_{i:06}").actors[0] for i in (1, 3))
+    assert 0.0 < (last.output.weight - first.output.weight).abs().max() < 1e-3
+
+
+def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
+    limits = ("--training.evaluation_time_limit", 0, "--environment.num_agents", 2, "--storage", tmp_path)
+    assert "decisions by Ray actors" in command(
+        "--config", "test", "--deploy", "--agents_per_actor", 1, *limits
+    )
+    assert "Starting 2 agents in 2 processes" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("evaluate --config job_shop --policy spt --data bad.csv --schedule out.csv", "bad.csv, line 3"),
+        ("evaluate --config job_shop --policy spt --data orders.csv --schedule orders.csv", "also an input"),
+        ("evaluate --config test --policy greedy --schedule out.csv", "makes no schedules"),
+        (
+            "evaluate --config job_shop --policy spt --environment.dynamics.options.orders orders.csv",
+            "no effect",
+        ),
+        ("deploy --config job_shop --policy spt --steps 3 --schedule out.csv", "whole episode"),
+        ("--config job_shop --training.algorithm PPO --environment.contention 1", "in a job shop"),
+        ("--config job_shop --data bad.csv", "bad.csv, line 3"),
+        ("--config job_shop --environment.num_agents 7", "data decide"),
+        ("--config job_shop --agents_per_actor 1", "needs --deploy"),
+        ("--config job_shop --deploy --agents_per_actor 0", "at least 1"),
+        ("--config simple_spread --deploy", "environment.factory"),
+        ("--scenario manufacturing --data orders.csv", "--config job_shop"),
+    ],
+)
+def test_bad_input_is_refused_before_anything_is_written(words, message, orders, monkeypatch, capsys):
+    monkeypatch.chdir(orders.parent)
+    orders.with_name("bad.csv").write_text("order,machine,time\n1,saw,3\n1,mill,soon\n")
+    assert main(words.split()) == 2
+    assert message in " ".join(capsys.readouterr().err.split())
+    assert {path.name for path in orders.parent.iterdir()} == {"bad.csv", "orders.csv"}
