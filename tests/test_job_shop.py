@@ -97,6 +97,7 @@ def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, order
         if deployment.plant.env.state.time == 3:
             deployment.fleet.kill(0)
 
+    orders.write_text(orders.read_text().replace("m1", "Säge"), "utf-8")
     monkeypatch.setattr(Deployment, "_inject_faults", kill_once)
     schedule = orders.with_name("schedule.csv")
     screen = command(
@@ -125,6 +126,11 @@ def test_a_run_on_own_orders_resumes_with_a_remote_runner_and_two_learners(ray_c
     first, last = (load_policy(tmp_path / f"run/checkpoints/iteration_{i:06}").actors[0] for i in (1, 3))
     assert 0.0 < (last.output.weight - first.output.weight).abs().max() < 1e-3
 
+    moved = orders.rename(tmp_path / "last_week.csv")
+    for data in (moved, awkward_orders(orders, 1)):
+        screen = command("evaluate", "--checkpoint", tmp_path / "run", "--data", data, "--heuristics", "none")
+        assert not re.search("not seen|Not held out", screen)
+
 
 def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
     limits = ("--training.evaluation_time_limit", 0, "--environment.num_agents", 2, "--storage", tmp_path)
@@ -146,6 +152,7 @@ def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
         ),
         ("deploy --config job_shop --policy spt --steps 3 --schedule out.csv", "whole episode"),
         ("--config job_shop --training.algorithm PPO --environment.contention 1", "in a job shop"),
+        ("evaluate --config job_shop --policy spt --data orders.csv --json ./orders.csv", "also an input"),
         ("--config job_shop --data bad.csv", "bad.csv, line 3"),
         ("--config job_shop --environment.num_agents 7", "data decide"),
         ("--config job_shop --agents_per_actor 1", "needs --deploy"),

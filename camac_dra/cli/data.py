@@ -76,14 +76,23 @@ def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, tra
     return config if episodes in overrides else config.with_value(episodes, num_episodes)
 
 
-def check_schedule_option(config: Config, path: str | None) -> None:
-    """Raise `ConfigurationError` or `OutputError` if ``--schedule`` could not be written to ``path``."""
-    if path is None:
-        return
+def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:
+    """Check that ``--schedule`` can be written, and that neither option would replace a file in use.
+
+    Raises:
+        ConfigurationError, OutputError: a check fails.
+    """
     from camac_dra.environment.dynamics_api import dynamics_class
     from camac_dra.training.evaluation.schedules import check_schedule_path
     from camac_dra.utils.shipping import data_files
 
-    if not dynamics_class(config.environment).makes_schedules:
-        raise ConfigurationError("--schedule: this problem makes no schedules. It needs --config job_shop")
-    check_schedule_path(path, data_files(config))
+    in_use = data_files(config)
+    if schedule is not None:
+        if not dynamics_class(config.environment).makes_schedules:
+            raise ConfigurationError(
+                "--schedule: this problem makes no schedules. It needs --config job_shop"
+            )
+        check_schedule_path(schedule, in_use)
+        in_use.append(schedule)
+    if json is not None and os.path.realpath(json) in map(os.path.realpath, in_use):
+        raise ConfigurationError(f"--json: {json} is also an input file or the schedule. Choose another name")

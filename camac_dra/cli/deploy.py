@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli import deploy_jobs
-from camac_dra.cli.data import DATA, SCHEDULE, check_schedule_option, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
@@ -177,7 +177,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         learning_rate = build_config(None, rate).model.learning_rate
     folder, config = resolve_checkpoint_and_config(args, settings)
     config = with_data(config, args.data, overrides, trains=False)
-    check_schedule_option(config, args.schedule)
+    check_output_files(config, args.schedule, args.json)
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
     log = args.log or log_folder(folder)

@@ -7,7 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli.data import DATA, SCHEDULE, check_schedule_option, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, QUIET, TRUST
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
@@ -84,7 +84,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _check_outputs(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
     config = with_data(config, args.data, overrides, trains=False)
-    check_schedule_option(config, args.schedule)
+    check_output_files(config, args.schedule, args.json)
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy

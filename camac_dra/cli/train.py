@@ -164,6 +164,9 @@ def train_and_evaluate(
     if experiment.was_finished and experiment.is_evaluated() and request is None:
         print(format_run_summary(experiment))
         return 0
+    if request is not None and "--deploy" not in experiment.loop.resume_command.split():
+        per_actor = request.options.agents_per_actor
+        experiment.loop.resume_command += " --deploy" + f" --agents_per_actor {per_actor}" * bool(per_actor)
     if code := run_training(experiment, display):
         return code
     if background is not None and policy_jobs:

@@ -351,6 +351,7 @@ class QNetworkModule(DefaultDQNTorchRLModule):
         values = encoder.from_features(features).t()  # (rows, A)
         if self.uses_dueling:
             values = head["vf"](features) + values - values.mean(1, keepdim=True)
+        values = values + torch.finfo(values.dtype).tiny  # RLlib never explores an action whose value is 0
         return {QF_PREDS: values if masks is None else values.masked_fill(~masks, -torch.inf)}
 
 

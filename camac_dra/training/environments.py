@@ -23,6 +23,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.base import shown
+from camac_dra.utils.schema.model import ENTITY_MODELS
 
 logger = logging.getLogger(__name__)
 
@@ -105,6 +106,11 @@ def check_training_setup(
 
 def _check_size_independence(config: Config) -> None:
     """Reject a policy that could act only for the agents and resources of training."""
+    if config.model.type in ENTITY_MODELS:
+        raise ConfigurationError(
+            f"model.type: {config.model.type!r} needs graph observations, which this scenario lacks. Use "
+            "actor_critic or your own network"
+        )
     needed = {
         "environment.observation_type": "field",
         "training.policies": "shared",

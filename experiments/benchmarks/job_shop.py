@@ -60,7 +60,7 @@ def run_command(*arguments: object) -> Result:
     command = [sys.executable, "-m", "camac_dra.run", *map(str, arguments), "--quiet"]
     started = time.perf_counter()
     peak = 0
-    cpu_seconds = {}
+    cpu_seconds: dict[int, float] = {}
     with psutil.Popen(
         command, env=os.environ | {"CAMAC_DRA_CACHE_DIR": ""}, stdout=subprocess.DEVNULL
     ) as main:

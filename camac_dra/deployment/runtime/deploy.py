@@ -94,8 +94,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
     steps = _deployed_problem(config).max_episode_length if request.steps is None else request.steps
-    if (note := task_for(config).describe_deployment()) is not None:
-        say(note)
+    if (scope := task_for(config).describe_deployment()) is not None:
+        say(scope)
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)

@@ -230,7 +230,7 @@ class DecisionMetrics:
     """
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
-        self._agents = agents
+        self._agents = _as_tags(agents)
         descriptions = {
             "wanted": "Maximum units that the agent could request",
             "asked": "Units that the agent requested, after the agreement protocol",
@@ -239,7 +239,7 @@ class DecisionMetrics:
             "used": "Units that the agent used or reserved",
             "price": "Clearing price above the tariff, if agents bid",
         }
-        self._gauges = Gauges(descriptions, agents, resources)
+        self._gauges = Gauges(descriptions, self._agents, _as_tags(resources))
         self._fallbacks = metrics.Counter(
             "camac_dra_fallbacks",
             "Decisions in which an agent fell back to its fair share",
@@ -262,6 +262,11 @@ class DecisionMetrics:
     def close(self) -> None:
         """Stop refreshing the gauges, which Ray then drops."""
         self._gauges.close()
+
+
+def _as_tags(names: Sequence[str]) -> list[str]:
+    """Escape the characters outside ASCII, which Ray refuses in the tags of a metric."""
+    return [name.encode("ascii", "backslashreplace").decode() for name in names]
 
 
 def append_rows(path: Path, columns: Sequence[str], rows: str) -> None:

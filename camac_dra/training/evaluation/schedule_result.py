@@ -17,7 +17,7 @@ from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.savings import AGENTS, UNTRAINED
 from camac_dra.training.evaluation.schedules import gantt_chart
-from camac_dra.training.evaluation.verdict import Verdict, ranking_heading
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict, ranking_heading
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
@@ -36,7 +36,7 @@ class ScheduleComparison(Comparison):
 
     schedules: Mapping[str, Sequence[Schedule]]  # by policy
     num_available: int  # shops in the file, of which the first ``num_episodes`` were played
-    num_trained_on: int | None  # played shops that are also training data; None if unknown
+    num_trained_on: int | None = None  # played shops that are also training data; None if unknown
     sigma: float  # the uncertainty of the times
 
     @property
@@ -160,22 +160,23 @@ class ScheduleComparison(Comparison):
     def _title(self) -> str:
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
         if self.num_episodes < self.num_available:
-            shops = f"The first {self.num_episodes} of {shops} (--episodes)"
+            shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
         return shops + ", not seen in training" * (is_trained(self._subject) and self.num_trained_on == 0)
 
     def _answer(self) -> str:
         subject = "The trained agents end" if is_trained(self._subject) else f"{self._subject.name} ends"
         gap = _gap(self._subject)
         side = "below" if round(gap, 4) < 0.0 else "above"
-        return f"{subject} {100.0 * abs(gap):.1f} % {side} {_REFERENCES[self.gap_reference][1]}."
+        reference = _REFERENCES[self.gap_reference][1] + " for the planned times" * bool(self.sigma)
+        return f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."
 
     def _caveats(self) -> Iterator[str]:
         if self.num_trained_on and is_trained(self._subject):
             yield f"Not held out: the agents were trained on {self.num_trained_on} of these shops."
-        if self.gap_reference != "best_known":
+        if self.gap_reference != "best_known" and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
         if self.sigma:
-            yield f"Times are random (sigma {self.sigma:g}, seed {self.seed}); gaps refer to planned times."
+            yield f"Times are random (sigma {self.sigma:g}, seed {self.seed}); --seed draws others."
         yield from remarks(self)
 
 

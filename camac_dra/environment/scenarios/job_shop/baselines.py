@@ -53,7 +53,7 @@ class TabuPlanner(Heuristic):
         if self._settings.sigma and env.state.time:
             for index in range(env.num_envs):
                 self._plan(floor, index, env.state.time)
-        is_open = _is_open(floor["begun"], floor["length"], self._ranks.shape[2])
+        is_open = _is_open(floor["begun"], floor["length"], floor["route"].shape[2])
         first = np.full(floor["free"].shape, self._ranks.size)  # (B, M) the rank of the next operation
         cells = floor["route"] + env.num_resources * np.arange(env.num_envs)[:, None, None]
         np.minimum.at(first.ravel(), cells[is_open], self._ranks[is_open])

@@ -48,7 +48,7 @@ def open_floor(
     length = np.array([np.bincount(shop.order, minlength=num_orders) for shop in shops])
     return floor | {
         "length": length,
-        "on_offer": shop_floor.at_next_machine(floor, length > 0).any(axis=1),
+        "on_offer": shop_floor.at_next_machine(floor, length > 0).sum(axis=1) > 0.0,
         "mean": np.array([shop.time.mean() for shop in shops]),
         "starts": np.zeros(floor["times"].shape),
         "running": np.zeros(size[:2], bool),

@@ -68,7 +68,7 @@ def find_bidders(shops: ShopView, on_offer: np.ndarray) -> np.ndarray:
     Every array of ``shops`` has a leading axis B. ``on_offer`` (B, M) marks the auctioned machines.
     """
     may_bid = np.zeros(shops.begun.shape, np.bool_)
-    buffer = np.empty(may_bid.shape[1], np.int64)
+    buffer = np.empty(shops.begun.shape[1], np.int64)
     for env, machine in np.argwhere(on_offer):
         for order in buffer[: _list_bidders(_shop_at(shops, env), machine, buffer)]:
             may_bid[env, order] = True

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -13,11 +14,13 @@ from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.shipping import data_digests
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.tables.shop import Shop
     from camac_dra.training.evaluation.allocation_result import Comparison
+    from camac_dra.training.evaluation.baseline_process import BaselineProcess
 
 
 class SchedulingTask(AllocationTask):
@@ -63,17 +66,34 @@ class SchedulingTask(AllocationTask):
     ) -> Callable[..., Comparison]:
         from camac_dra.training.evaluation.schedule_result import ScheduleComparison
 
-        shops = [schedule.shop for schedule in results[0].schedules]
         return partial(
             ScheduleComparison,
             schedules={result.name: result.schedules for result in results},
-            num_available=len(_shops_in(self.config.environment.held_out())) or len(shops),
-            num_trained_on=self._count_trained_on(shops),
+            num_available=len(_shops_in(self.config.environment.held_out())) or len(results[0].schedules),
             sigma=_options(self.config.environment.held_out()).sigma,
         )
 
-    def _count_trained_on(self, shops: Sequence[Shop]) -> int | None:
-        """Return how many of ``shops`` are also training data, or None if that file is gone."""
+    def compare(
+        self,
+        policy: RequestPolicy,
+        heuristics: Sequence[str],
+        run: str,
+        learning: RequestPolicy | None,
+        background: BaselineProcess | None,
+    ) -> Comparison:
+        """Compare the policies' schedules, and count the shops that are not held out."""
+        comparison: Any = super().compare(policy, heuristics, run, learning, background)
+        shops = [schedule.shop for schedule in comparison.schedules[policy.name]]
+        return replace(comparison, num_trained_on=self._count_trained_on(shops, run))
+
+    def _count_trained_on(self, shops: Sequence[Shop], run: str) -> int | None:
+        """Return how many of ``shops`` are also training data, or None if that file is gone or changed."""
+        from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
+
+        path = _options(self.config.environment).orders
+        folder = find_run_directory(run)
+        if folder is not None and recorded_data(folder).get(path) != data_digests(self.config).get(path):
+            return None
         try:
             training = set(map(_contents, _shops_in(self.config.environment)))
         except CamacError:
