@@ -87,9 +87,13 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def start_baselines(config: Config, address: str | None) -> AbstractContextManager[BaselineProcess | None]:
     """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.tasks import task_for
 
+    awaits_policy = bool(task_for(config, probe=False).policy_jobs)
     local_workers = 0 if address else config.training.num_workers + config.training.num_learners
-    return baselines_in_background(config, select_heuristics(config), local_workers)
+    return baselines_in_background(
+        config, select_heuristics(config), local_workers, awaits_policy=awaits_policy
+    )
 
 
 def run_training(experiment: Experiment, display: Display) -> int:
@@ -159,7 +163,7 @@ def train_and_evaluate(
 ) -> int:
     """Train, deploy if there is a ``request``, compare, ``show`` the results, and return the exit code.
 
-    The ``background`` works on the ``policy_jobs`` during the deployment.
+    After training, the ``background`` works on the ``policy_jobs`` and on those of the run's task.
     """
     if experiment.was_finished and experiment.is_evaluated() and request is None:
         print(format_run_summary(experiment))
@@ -169,6 +173,7 @@ def train_and_evaluate(
         experiment.loop.resume_command += " --deploy" + f" --agents_per_actor {per_actor}" * bool(per_actor)
     if code := run_training(experiment, display):
         return code
+    policy_jobs = [*policy_jobs, *experiment.loop.task.policy_jobs]
     if background is not None and policy_jobs:
         background.add([replace(job, checkpoint=experiment.best_checkpoint()) for job in policy_jobs])
     deployed = None if request is None else _deploy(experiment, request, display)

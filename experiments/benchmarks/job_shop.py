@@ -49,6 +49,7 @@ QUICK = (
     "--training.evaluation_episodes",
     "2",
 )
+FULL = ("--size", "full", "--training.evaluation_time_limit", "0")  # without the baselines
 CHAOS = ("--agents_per_actor", "5", "--interval", "0.1", "--chaos", "kill_agents=3,seed=1")
 PARTS = ("taillard", "full", "uncertain", "large", "deployed")
 
@@ -114,14 +115,14 @@ class Benchmark:
         return json.loads(file.read_text())
 
     def train(self, size: str, seed: int) -> tuple[Path, Result]:
-        """Run ``make train``'s command, and return the run's folder and its cost."""
+        """Run ``make train``'s command or the full training, and return the run's folder and its cost."""
         run = self.output / f"{size}_{seed}"
 
         def measure() -> Result:
             shutil.rmtree(run, ignore_errors=True)  # the time of an interrupted run is unknown
             place = ("--training.output_dir", self.output, "--training.name", run.name)
-            sized = (*(("--size", size) if size == "full" else ()), *(QUICK if self.quick else ()))
-            return run_command("--config", "job_shop", "--deploy", "--training.seed", seed, *place, *sized)
+            sized = (*(FULL if size == "full" else ("--deploy",)), *(QUICK if self.quick else ()))
+            return run_command("--config", "job_shop", "--training.seed", seed, *place, *sized)
 
         return run, self.stored(run.name, measure)
 
@@ -180,8 +181,11 @@ class Benchmark:
 
     def uncertain(self) -> Iterator[str]:
         """Compare on the same random times. Intervals are paired over shops; seeds are averaged."""
+        rows = [row for row in read_rows(TAILLARD) if row["instance"][-1] in "123"]
+        orders = self.output / "three_of_each_size.csv"
+        atomic_write_text(orders, "\n".join(map(",".join, [list(rows[0]), *map(dict.values, rows)])))
         for sigma in SIGMAS:
-            results = {name: self.play(name, sigma) for name in ("default", "tabu", *RULES)}
+            results = {name: self.play(name, sigma, orders) for name in ("default", "tabu", *RULES)}
             by_shop = {name: gaps(each).mean(axis=0) for name, each in results.items()}
             for name in ("default", "tabu", min(RULES, key=lambda rule: by_shop[rule].mean())):
                 lead = interval(by_shop[name] - by_shop["default"])

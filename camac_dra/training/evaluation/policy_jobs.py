@@ -14,7 +14,7 @@ from camac_dra.utils.schema import Config
 class PolicyJob:
     """The evaluation of a run's best policy on the held-out episodes, without online learning."""
 
-    untrained: bool = False  # whether forecasting agents go back to their starting weights
+    untrained: bool = False  # whether the agents go back to their starting weights
     price_published: str | None = None  # replaces the scenario's option of this name
     checkpoint: Path | None = field(default=None, compare=False)  # the policy, for another process
 
@@ -25,16 +25,27 @@ class PolicyJob:
             OutOfTimeError: the active time limit is exceeded.
         """
         from camac_dra.models.policy_loading import load_policy  # the baselines need no torch
-        from camac_dra.training.online_learning import untrained_policy
 
         if policy is None:
             assert self.checkpoint is not None
             policy = load_policy(self.checkpoint)
         if self.untrained:
-            policy = untrained_policy(policy) or policy
+            policy = with_starting_weights(policy) or policy
         held_out = config.held_out()
         if self.price_published is not None:
             options = {**held_out.environment.dynamics.options, "price_published": self.price_published}
             held_out = held_out.with_value("environment.dynamics.options", options)
         training = config.training
         return evaluate(policy, held_out, training.evaluation_episodes, training.evaluation_seed)
+
+
+def with_starting_weights(policy: RequestPolicy) -> RequestPolicy | None:
+    """Return trained agents' networks as a new learner with their seed builds them; None for a heuristic."""
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.training.algorithms.learner import learner_class_for
+
+    if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
+        return None
+    config = policy.config.with_value("training.num_gpus", 0.0)
+    learner = learner_class_for(config)(config, policy.team)
+    return JointPolicy(list(learner.policies.values()), policy.team, config)

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion
+    from camac_dra.training.evaluation.policy_jobs import PolicyJob
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.utils.schema import Config
 
@@ -31,11 +32,13 @@ class Task(ABC):
         config: the full configuration.
         has_previews: whether validation is cheap enough for extra points on TensorBoard's curves.
         uses_champion: whether `score` needs the run's best policy so far.
+        policy_jobs: the parts of `compare` that the baselines' process takes over after training.
     """
 
     config: Config
     has_previews: ClassVar[bool] = False
     uses_champion: ClassVar[bool] = False
+    policy_jobs: ClassVar[Sequence[PolicyJob]] = ()
 
     # Training
 

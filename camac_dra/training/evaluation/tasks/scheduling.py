@@ -11,6 +11,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_results import BaselineResults
 from camac_dra.training.evaluation.episodes import EvaluationResult
+from camac_dra.training.evaluation.policy_jobs import PolicyJob, with_starting_weights
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import EnvironmentConfig
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 class SchedulingTask(AllocationTask):
     """Orders bid for machines. Best known makespans, or lower bounds, take the place of the optimum."""
+
+    policy_jobs = (PolicyJob(untrained=True),)
 
     def _score_of(self, result: EvaluationResult) -> float:
         return -100.0 * result.means()["gap"]
@@ -51,15 +54,8 @@ class SchedulingTask(AllocationTask):
         return [job for job in super().baseline_jobs(heuristics) if job != OPTIMUM]
 
     def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
-        """Return trained agents' network with random weights, drawn from the seed of their training."""
-        from camac_dra.models.acting import JointPolicy
-        from camac_dra.training.algorithms.learner import learner_class_for
-
-        if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
-            return None
-        config = policy.config.with_value("training.num_gpus", 0.0)
-        learner = learner_class_for(config)(config, policy.team)
-        return JointPolicy(list(learner.policies.values()), policy.team, config)
+        """Return the agents with random weights."""
+        return with_starting_weights(policy)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
