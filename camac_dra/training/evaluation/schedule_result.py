@@ -17,7 +17,7 @@ from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.savings import AGENTS, UNTRAINED
 from camac_dra.training.evaluation.schedules import gantt_chart
-from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict, ranking_heading
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
@@ -151,11 +151,13 @@ class ScheduleComparison(Comparison):
             headings,
             cells,
             self._subject.name,
-            descriptions | {UNTRAINED: "the same network with random weights"},
+            descriptions | {UNTRAINED: "the same network with random weights", "random": "random bids"},
             [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
         )
         meaning = "The makespan is the time at which the last order is done. A smaller gap is better."
-        return PageSection(ranking_heading(self.verdict), [meaning], table=table)
+        return PageSection(
+            f"The smallest gap is {_format_gap(rows[-1])}, by {rows[-1].name}", [meaning], table=table
+        )
 
     def _title(self) -> str:
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
