@@ -25,6 +25,7 @@ from typing import Any
 
 import numpy as np
 import psutil
+import torch
 from _schedule_checker import checked_makespans, read_rows
 from scipy import stats
 
@@ -127,7 +128,7 @@ class Benchmark:
         return run, self.stored(run.name, measure)
 
     def play(self, name: str, sigma: float = 0.0, orders: Path = TAILLARD) -> list[Result]:
-        """Return the makespans and the time of a baseline, or of each seed's agents of a size."""
+        """Return the makespans and the CPU time of a baseline, or of each seed's agents of a size."""
         results = []
         for seed in self.seeds if name in ("default", "full", "untrained") else [None]:
             label = f"{orders.name.partition('.')[0]}_{name}_{seed}_{sigma}"
@@ -145,9 +146,9 @@ class Benchmark:
             policy = load_policy(self.train(name, seed)[0])
         evaluate(policy, config, 1, 0)  # loads the compiled loops
         problem = config.environment.with_value("dynamics.options", {"orders": str(orders), "sigma": sigma})
-        started = time.perf_counter()
+        started = time.process_time()
         result = evaluate(policy, problem, 2 if self.quick else 80, config.training.evaluation_seed)
-        seconds = time.perf_counter() - started
+        seconds = time.process_time() - started
         file = self.output / "schedules" / f"{label}.csv"
         write_schedules(file, {name: result.schedules}, gantt_chart({name: result.schedules[0]}))
         return {
@@ -202,7 +203,7 @@ class Benchmark:
             orders = self.output / f"orders_{count}.csv"
             atomic_write_text(orders, "order,machine,time\n" + "".join(rows))
             seconds = np.mean([result["seconds"] for result in self.play("default", orders=orders)])
-            yield target(f"{count} orders, seconds for a schedule", float(seconds), limit)
+            yield target(f"{count} orders, CPU seconds for a schedule", float(seconds), limit)
             schedule = self.output / "schedules" / orders.name
             arguments = ("evaluate", "--checkpoint", run, "--data", orders, "--schedule", schedule)
             whole = self.stored(orders.stem, partial(run_command, *arguments))
@@ -230,6 +231,7 @@ class Benchmark:
 
 def main() -> None:
     """Run the selected parts, print their results, and optionally write them as JSON."""
+    torch.set_num_threads(1)
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
     parser.add_argument("--only", choices=PARTS, nargs="+", default=PARTS, help="Run only these parts.")
     parser.add_argument("--seeds", type=int, nargs="+", help="Train with these seeds instead of 0, 1 and 2.")
