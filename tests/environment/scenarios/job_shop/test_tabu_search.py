@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.scenarios.job_shop import tabu_search as module
-from camac_dra.environment.scenarios.job_shop.disjunctive_graph import Shop
+from camac_dra.environment.scenarios.job_shop.disjunctive_graph import Operations
 from camac_dra.environment.scenarios.job_shop.tabu_search import tabu_search
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import time_limit
@@ -15,7 +15,7 @@ from camac_dra.utils.time_limit import time_limit
 def awkward_shop(seed, operations, orders, machines):
     """Return a shop with times of 0, revisits, unequal routes, release times and unused indices."""
     rng = np.random.default_rng(seed)
-    return Shop(
+    return Operations(
         order=2 * np.sort(rng.integers(orders, size=operations)),
         machine=2 * rng.integers(machines, size=operations),
         time=rng.integers(1, 10, operations) * (rng.random(operations) > rng.choice([0, 0.3, 0.7])) * 1.0,
@@ -28,7 +28,9 @@ def classic_shop(orders, machines):
     rng = np.random.default_rng(0)
     order = np.repeat(np.arange(orders), machines)
     machine = rng.random((orders, machines)).argsort().ravel()
-    return Shop(order, machine, rng.integers(1, 100, len(order)) * 1.0, np.zeros(orders), np.zeros(machines))
+    return Operations(
+        order, machine, rng.integers(1, 100, len(order)) * 1.0, np.zeros(orders), np.zeros(machines)
+    )
 
 
 def makespan(shop, sequence):
@@ -74,7 +76,7 @@ def test_a_warm_start_is_kept_and_no_argument_changes():
 
 
 def test_a_cold_start_takes_the_released_order_with_the_most_work():
-    shop = Shop(*map(np.array, ([0, 1, 1, 2], [0, 0, 1, 0], [3, 2, 2, 9], [0, 0, 1], [0, 0])))
+    shop = Operations(*map(np.array, ([0, 1, 1, 2], [0, 0, 1, 0], [3, 2, 2, 9], [0, 0, 1], [0, 0])))
     assert tabu_search(*shop, None, 0).tolist() == [1, 3, 2, 0]
 
 
@@ -83,7 +85,7 @@ def test_a_cold_start_takes_the_released_order_with_the_most_work():
     [([0, 0], [0, 0], 0, 7), ([3, 0], [0, 0], 2, 9), ([3, 0], [3, 0], 0, 10)],
 )
 def test_release_times_decide_which_order_goes_first(order_ready, machine_ready, first, optimum):
-    shop = Shop(*map(np.array, ([0, 0, 1], [0, 1, 0], [4, 2, 3], order_ready, machine_ready)))
+    shop = Operations(*map(np.array, ([0, 0, 1], [0, 1, 0], [4, 2, 3], order_ready, machine_ready)))
     for start in ([0, 1, 2], [2, 0, 1]):
         found = tabu_search(*shop, np.array(start), 1)
         assert (found[0], makespan(shop, found)) == (first, optimum)
@@ -106,7 +108,7 @@ def test_the_result_depends_on_the_seed_but_not_on_the_chunks(monkeypatch):
 @pytest.mark.parametrize("unit", [1e-12, 1 / 60, 1e12 / 7])
 def test_the_result_does_not_depend_on_the_unit_of_time(unit):
     for shop in [classic_shop(15, 15), *(awkward_shop(seed, 80, 10, 8) for seed in range(20))]:
-        scaled = Shop(shop.order, shop.machine, *(unit * times for times in shop[2:]))
+        scaled = Operations(shop.order, shop.machine, *(unit * times for times in shop[2:]))
         np.testing.assert_array_equal(tabu_search(*scaled, None, 2000), tabu_search(*shop, None, 2000))
 
 
