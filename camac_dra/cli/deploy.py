@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.runtime.report import Deployed
-    from camac_dra.tables.shop import Schedule
     from camac_dra.utils.schema import Config
+    from camac_dra.utils.shop import Schedule
 
 SCHEDULE_FILE = "schedule.csv"  # in the log folder
 OPTIONS = {

@@ -26,7 +26,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import KINDS
 
 if TYPE_CHECKING:
-    from camac_dra.tables.shop import Schedule
+    from camac_dra.utils.shop import Schedule
 
 _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps

@@ -40,7 +40,7 @@ from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationEr
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
 
 if TYPE_CHECKING:
-    from camac_dra.tables.shop import Schedule
+    from camac_dra.utils.shop import Schedule
 
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]
 

@@ -17,7 +17,7 @@ so there are no import cycles.
 
 ``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
 the columns' roles need not be inferred. ``trace_cache`` keeps what was read from the small ones.
-``orders`` and ``shop_formats`` read job shops, which ``shop`` defines.
+``orders`` and ``shop_formats`` read job shops, which ``utils.shop`` defines.
 """
 
 from camac_dra.tables.columns import Kind

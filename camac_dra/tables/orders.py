@@ -18,11 +18,11 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.shop import Shop
 from camac_dra.tables.shop_formats import has_instance, parse_instances
 from camac_dra.tables.strict_csv import Trace, resolve_path
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
+from camac_dra.utils.shop import Shop
 from camac_dra.utils.tabular.header import find_header_with, folded
 from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds

@@ -13,8 +13,8 @@ import pytest
 
 from camac_dra.tables import orders
 from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
-from camac_dra.tables.shop import Shop
 from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.shop import Shop
 from tests.tables.test_workbook import a_workbook
 
 Routes = list[list[tuple[int, float]]]

@@ -10,9 +10,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables.shop import Schedule, Shop
 from camac_dra.training.evaluation.schedules import check_schedule_path, gantt_chart, write_schedules
 from camac_dra.utils.errors import ConfigurationError, OutputError
+from camac_dra.utils.shop import Schedule, Shop
 
 TIMES = np.array([[0.0, 0.1 + 0.2], [2.0, 123456789.0]])
 SHOP = Shop("monday", ("4711",), ("drill", "saw"), np.array([0, 0]), np.array([1, 0]), np.diff(TIMES)[:, 0])

@@ -9,7 +9,6 @@ from typing import Any
 import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, format_summary, summary_lines
-from camac_dra.tables.shop import Schedule
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,
@@ -21,6 +20,7 @@ from camac_dra.utils.reporting.page import (
     PageTable,
     make_agent_table,
 )
+from camac_dra.utils.shop import Schedule
 
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
 

@@ -21,7 +21,6 @@ import numpy as np
 
 import camac_dra
 from camac_dra.environment.dynamics.queues import CostUnit
-from camac_dra.tables.shop import Schedule, Shop
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.ledger import Ledger
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
@@ -29,6 +28,7 @@ from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipped_data import local_copies
+from camac_dra.utils.shop import Schedule, Shop
 
 FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
 MAX_BYTES = 64 * 2**20  # beyond this total, the least recently used results are deleted

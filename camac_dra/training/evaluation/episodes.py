@@ -24,13 +24,13 @@ from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
-from camac_dra.tables.shop import Schedule
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.shop import Schedule
 from camac_dra.utils.time_limit import StepBudget, check_time_left
 
 _log = logging.getLogger(__name__)

@@ -11,7 +11,6 @@ import numpy as np
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.tables.shop import Schedule
 from camac_dra.training.evaluation.allocation_result import Comparison, is_trained, remarks
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
@@ -22,6 +21,7 @@ from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
 from camac_dra.utils.schema import Config
+from camac_dra.utils.shop import Schedule
 
 _REFERENCES = {  # a column's heading and a phrase, by ``gap_reference``
     "best_known": ("gap to best known", "the best known makespan"),

@@ -8,11 +8,11 @@ import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 
-from camac_dra.tables.shop import Schedule
 from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.utils.shop import Schedule
 
 _HEADER = "policy,instance,order,machine,start,end\n"
 

@@ -26,12 +26,12 @@ from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.environment.scenarios.manufacturing import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.tables.shop import Schedule, Shop
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.algorithms import AUCTION_RULES
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.shop import Schedule, Shop
 
 
 class JobShop(Dynamics):

@@ -24,8 +24,8 @@ import numpy as np
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.shop_floor import entries
-from camac_dra.tables.shop import Shop
 from camac_dra.utils.compilation import compiled, inlined
+from camac_dra.utils.shop import Shop
 
 IDLE = -1
 _SIMULTANEOUS = 1e-9  # in mean operation times; closer ends differ only by rounding

@@ -12,8 +12,8 @@ from pydantic import Field
 from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
 from camac_dra.environment.scenarios.manufacturing import MAX_DURATION
 from camac_dra.tables.orders import MAX_OPERATIONS, read_shops, select_shops
-from camac_dra.tables.shop import Shop
 from camac_dra.utils.schema.base import Count, CountOrZero, Place, Section, Text
+from camac_dra.utils.shop import Shop
 
 MAX_SIGMA = 2.0
 _MAX_BATCH_CELLS = 50_000  # operations, or pairs of an order and a machine, in one batch of shops

@@ -19,9 +19,9 @@ from camac_dra.utils.shipping import data_digests
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
-    from camac_dra.tables.shop import Shop
     from camac_dra.training.evaluation.allocation_result import Comparison
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.utils.shop import Shop
 
 
 class SchedulingTask(AllocationTask):
