@@ -98,7 +98,7 @@ def measures(path: Path) -> dict[str, dict[str, float]]:
 
 
 def evaluated(path: Path) -> Any:
-    """Return what ``evaluate`` says of a run's policy on two held-out episodes."""
+    """Return the results of ``evaluate`` for a run's policy on two held-out episodes."""
     return {name: round(row["efficiency"], 2) for name, row in measures(path).items()}
 
 
