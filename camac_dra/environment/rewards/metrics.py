@@ -107,8 +107,11 @@ class Totals:
         self.waiting += outcome.waiting
         self.granted += resolution.grants
         requested = step_outcome.intended if step_outcome.intended.ndim == 3 else step_outcome.requests
-        self.requested += state.offer.most * (requested > 0.0) if self._auctions else requested
-        if np.any(state.price):
+        if self._auctions:
+            np.add(self.requested, state.offer.most, out=self.requested, where=requested > 0.0)
+        else:
+            self.requested += requested
+        if np.count_nonzero(state.price):
             self.paid += state.price * resolution.grants
         self.capacity += state.capacity
         self.conflicts += resolution.overload > CONFLICT_TOLERANCE

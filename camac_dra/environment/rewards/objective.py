@@ -83,7 +83,8 @@ class Objective:
             value = (self.served - price * self.price) * grants
         else:
             value = self.served * outcome.served
-            value -= price * self.price * grants
+            if np.count_nonzero(price):
+                value -= price * self.price * grants
         if self._has_costs[0]:
             value -= self.waiting * outcome.waiting
         if self._has_costs[1]:

@@ -18,6 +18,9 @@ The shop's state, called a floor, is a dict of arrays like the state of any `Dyn
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+from typing import Any
+
 import numpy as np
 import pandas as pd
 
@@ -25,6 +28,8 @@ from camac_dra.environment.dynamics import World
 from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
+
+CHANGED_BY_START = ("begun", "machine", "time", "left", "after", "ready", "free", "load")
 
 
 def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) -> dict[str, np.ndarray]:
@@ -76,7 +81,12 @@ def initial_floor(times: np.ndarray, route: np.ndarray, num_machines: int) -> Wo
     floor |= {"begun": np.zeros((num_envs, orders), int), "ready": np.zeros((num_envs, orders))}
     floor |= {"load": load, "free": np.zeros(load.shape)}
     floor |= {"clock": np.zeros(num_envs), "before": np.full(num_envs, -1.0)}
-    return floor | _next_operations(floor)
+    return floor | {
+        "machine": route[..., 0].copy(),
+        "time": times[..., 0].copy(),
+        "left": work[..., 0].copy(),
+        "after": floor["route"][..., 1].copy(),
+    }
 
 
 def start_operations(floor: World, begins: np.ndarray) -> World:
@@ -84,23 +94,27 @@ def start_operations(floor: World, begins: np.ndarray) -> World:
 
     ``begins`` (B, N) is true for the selected orders.
     """
-    floor = begin_operations(floor, begins)
+    floor = floor | {name: floor[name].copy() for name in CHANGED_BY_START}
+    begin_operations(SimpleNamespace(**floor), *np.nonzero(begins))
     floor |= {"clock": _next_event_time(floor), "before": floor["clock"]}
     return _after_failures(floor) if "failures" in floor else floor
 
 
-def begin_operations(floor: World, begins: np.ndarray) -> World:
-    """Start the next operation of each order in the mask ``begins`` (B, N), without advancing the clock."""
-    env_index, order = np.nonzero(begins)
-    machine = floor["machine"][env_index, order]
-    time = floor["time"][env_index, order]
-    ready = floor["ready"].copy()
-    free = floor["free"].copy()
-    load = floor["load"].copy()
-    ready[env_index, order] = free[env_index, machine] = floor["clock"][env_index] + time
-    load[env_index, machine] -= time
-    floor = {**floor, "begun": floor["begun"] + begins, "ready": ready, "free": free, "load": load}
-    return floor | _next_operations(floor)
+def begin_operations(floor: Any, env: Any, order: Any) -> None:
+    """Start the next operation of one order, or of arrays of orders, in place. The clock stands still.
+
+    ``floor`` has its entries as attributes, so that compiled code can use this function too.
+    """
+    machine = floor.machine[env, order]
+    time = floor.time[env, order]
+    floor.ready[env, order] = floor.free[env, machine] = floor.clock[env] + time
+    floor.load[env, machine] -= time
+    floor.begun[env, order] += 1
+    step = floor.begun[env, order]
+    floor.machine[env, order] = floor.route[env, order, step]
+    floor.time[env, order] = floor.times[env, order, step]
+    floor.left[env, order] = floor.work[env, order, step]
+    floor.after[env, order] = floor.route[env, order, np.minimum(step + 1, floor.route.shape[2] - 1)]
 
 
 def at_next_machine(floor: World, mask: np.ndarray) -> np.ndarray:
@@ -136,17 +150,6 @@ def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
     """
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + index)  # several times as fast as take_along_axis
-
-
-def _next_operations(floor: World) -> World:
-    begun = floor["begun"]
-    last = floor["route"].shape[2] - 1
-    return {
-        "machine": entries(floor["route"], begun),
-        "time": entries(floor["times"], begun),
-        "left": entries(floor["work"], begun),
-        "after": entries(floor["route"], np.minimum(begun + 1, last)),
-    }
 
 
 def _next_event_time(floor: World) -> np.ndarray:

@@ -9,7 +9,6 @@ import numpy as np
 
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.scenarios.job_shop.events import is_waiting
 from camac_dra.environment.scenarios.job_shop.tabu_search import tabu_search
 from camac_dra.environment.scenarios.manufacturing import DispatchingRule
 from camac_dra.environment.scenarios.shop_floor import entries
@@ -41,7 +40,9 @@ class TabuPlanner(Heuristic):
 
     def begin(self, env: VectorEnvironment) -> None:
         """Plan the shops."""
-        self._settings = self.field(env).settings
+        shop = self.field(env)
+        shop.min_bidders = 1
+        self._settings = shop.settings
         floor = env.state.world
         self._ranks = np.zeros(floor["route"].shape, np.int64)  # (B, N, L + 1) positions in the plan
         for index in range(env.num_envs):
@@ -58,7 +59,7 @@ class TabuPlanner(Heuristic):
         cells = floor["route"] + env.num_resources * np.arange(env.num_envs)[:, None, None]
         np.minimum.at(first.ravel(), cells[is_open], self._ranks[is_open])
         is_next = entries(self._ranks, floor["begun"]) == entries(first, floor["machine"])
-        return env.state.offer.most * (is_next & is_waiting(floor))[..., None]
+        return env.state.offer.most * (is_next & ~floor["running"])[..., None]
 
     def _plan(self, floor: World, index: int, step: int) -> None:
         """Rank the open operations of one shop."""

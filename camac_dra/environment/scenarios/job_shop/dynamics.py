@@ -1,6 +1,6 @@
 """A job shop of any size, in which orders bid for machines to minimise the makespan.
 
-A machine is auctioned when it is idle and an order waits for it. `events` describes the state and the clock.
+An idle machine is auctioned if orders compete for it. `events` describes the state and the clock.
 
 Axes: B environments, N orders, M machines.
 """
@@ -15,7 +15,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
-from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders, find_bidders
+from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
 from camac_dra.environment.scenarios.job_shop.instances import (
     Settings,
     batches_of,
@@ -35,7 +35,12 @@ from camac_dra.utils.shop import Schedule, Shop
 
 
 class JobShop(Dynamics):
-    """One agent per order and one resource per machine; the shops decide how many there are."""
+    """One agent per order and one resource per machine; the shops decide how many there are.
+
+    Attributes:
+        min_bidders: the size of the smallest auction after the first step. A planner that keeps machines idle
+            sets it to 1 after each reset, or an order without a rival would start at once.
+    """
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
@@ -93,18 +98,22 @@ class JobShop(Dynamics):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start the file's next shops, or random ones of each shape in turn."""
+        self.min_bidders = 2
         self._shops = []
         real_times = []
         for number in range(episode * self.num_envs, (episode + 1) * self.num_envs):
             self._shops.append(shop := self._shop(number, rng))
             real_times.append(events.draw_real_times(shop.time, self.settings.sigma, rng))
         floor = events.open_floor(self._shops, real_times, self.num_agents, self.num_resources)
+        visits = np.zeros((self.num_envs, self.num_agents, self.num_resources))
+        for counts, shop in zip(visits, self._shops, strict=True):
+            np.add.at(counts, (shop.order, shop.machine), 1.0)
         mean = floor["mean"][:, None, None]
         return floor | {
             "best": np.array([shop.reference for shop in self._shops]),
             "relative_times": floor["times"] / mean,
             "relative_work": floor["work"] / mean,
-            "arrived": events.is_waiting(floor),
+            "visits": visits,
         }
 
     def _shop(self, number: int, rng: np.random.Generator) -> Shop:
@@ -118,35 +127,32 @@ class JobShop(Dynamics):
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
-        bidders = find_bidders(_view(world), world["on_offer"])
-        return Offer(at_next_machine(world, bidders), order=world["running"] * 1.0)
+        return Offer(at_next_machine(world, world["bidding"]), order=world["running"] * 1.0)
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
-        return describe_bidders(_view(state.world), state.world["on_offer"])
+        return describe_bidders(_view(state.world), state.world["bidding"])
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
         """Hand the machines to the winners, and advance to the next auction.
 
-        Demand is measured in operations. When the last one ends, a share of it that equals the gap is lost.
+        Demand is measured in operations, and a share of it that equals the gap is lost. All of it is booked
+        when the shop is done, so that every decision's return depends on the makespan alone.
         """
-        assigned = events.assign_machines(world, entries(grants, world["machine"]) > FULL_GRANT)
-        after = events.run_to_next_auction(assigned, self.settings.sigma)
-        after["arrived"] = events.is_waiting(after) & assigned["running"]
-        finishes = world["on_offer"].any(axis=1) & ~after["on_offer"].any(axis=1)  # (B,)
-        lost = np.zeros(grants.shape)
-        if finishes.any():
-            lost[finishes, :, 0] = world["length"][finishes] * self.figures(after)["gap"][finishes, None]
-        return after, Outcome(
-            demanded=at_next_machine(world, world["arrived"]),
-            served=at_next_machine(world, assigned["begun"] > world["begun"]),
-            waiting=at_next_machine(world, events.is_waiting(assigned)),
-            lost=lost,
-        )
+        winners = world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT)
+        after = events.run_to_next_auction(world, winners, self.settings.sigma, self.min_bidders)
+        finished = np.flatnonzero(world["bidding"].any(axis=1) & ~after["bidding"].any(axis=1))
+        nothing = np.zeros(grants.shape)
+        if not len(finished):
+            return after, Outcome(nothing, nothing, nothing, nothing)
+        served, lost = np.zeros((2, *grants.shape))
+        served[finished] = world["visits"][finished]
+        lost[finished] = served[finished] * self.figures(after)["gap"][finished, None, None]
+        return after, Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
 
     def is_finished(self, world: World) -> bool:
         """Return whether every shop is done."""
-        return not world["on_offer"].any()
+        return not world["bidding"].any()
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, and its relative excess over `Shop.reference`."""

@@ -1,40 +1,64 @@
-"""Reservations and uncertain times on the `shop_floor`. The clock runs from one auction to the next.
+"""Auctions, reservations and uncertain times on the `shop_floor`.
 
-Every step ends at least one operation, so a shop needs at most one step per operation. The floor's ``times``
-are the planned ones, and its ``ready`` and ``free`` are expectations. It has these further entries:
-
-- ``length`` (B, N): the number of operations;
-- ``mean`` (B,): the mean planned time of an operation;
-- ``starts`` (B, N, L + 1): the start times of the operations that have begun;
-- ``running`` (B, N): whether an order is being processed;
-- ``holder`` (B, M): the order that a machine processes or waits for, or `IDLE`;
-- ``on_offer`` (B, M): whether a machine is idle although an order waits for it;
-- ``real_times`` (B, N, L + 1) and ``real_ready`` (B, N): the truth, which no policy may read.
+The clock runs from one auction to the next. Every step ends at least one operation, so a shop needs at most
+one step per operation. The floor's ``times`` are the planned ones, and its ``ready`` and ``free`` are
+expectations. `_Floor` lists its further entries.
 
 Axes: B environments, N orders, L operations per order, M machines.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios import shop_floor
-from camac_dra.environment.scenarios.shop_floor import entries
+from camac_dra.environment.scenarios.job_shop.outlook import ROUNDING
 from camac_dra.utils.compilation import compiled, inlined
 from camac_dra.utils.shop import Shop
 
 IDLE = -1
 _SIMULTANEOUS = 1e-9  # in mean operation times; closer ends differ only by rounding
+_AUCTION = np.dtype([("earliest_end", np.float64), ("num_waiting", np.int64), ("num_bidders", np.int64)])
+_begin_operation = inlined(shop_floor.begin_operations)
+
+
+class _Floor(NamedTuple):
+    """A floor's entries, for compiled code. Those without a comment are the `shop_floor`'s."""
+
+    times: np.ndarray
+    route: np.ndarray
+    work: np.ndarray
+    begun: np.ndarray
+    machine: np.ndarray
+    time: np.ndarray
+    left: np.ndarray
+    after: np.ndarray
+    ready: np.ndarray
+    free: np.ndarray
+    load: np.ndarray
+    clock: np.ndarray
+    length: np.ndarray  # (B, N) the number of operations
+    mean: np.ndarray  # (B,) the mean planned time of an operation
+    starts: np.ndarray  # (B, N, L + 1) the start times of the operations that have begun
+    running: np.ndarray  # (B, N) whether an order is being processed
+    bidding: np.ndarray  # (B, N) whether it may bid for its next machine; all False once the shop is done
+    holder: np.ndarray  # (B, M) the order that a machine processes or waits for, or `IDLE`
+    real_times: np.ndarray  # (B, N, L + 1) the truth, which no policy may read
+    real_ready: np.ndarray  # (B, N) likewise
+
+
+_CHANGING = (*shop_floor.CHANGED_BY_START, "clock", "starts", "running", "bidding", "holder", "real_ready")
 
 
 def open_floor(
     shops: Sequence[Shop], real_times: Sequence[np.ndarray], num_orders: int, num_machines: int
 ) -> World:
-    """Return the initial floor of B ``shops``, padded to a common size."""
+    """Return the initial floor of B ``shops``, padded to a common size. Every order bids."""
     positions = [shop.position for shop in shops]
     size = (len(shops), num_orders, 1 + max(position.max() for position in positions))
     times, real = np.zeros((2, *size))
@@ -48,111 +72,133 @@ def open_floor(
     length = np.array([np.bincount(shop.order, minlength=num_orders) for shop in shops])
     return floor | {
         "length": length,
-        "on_offer": shop_floor.at_next_machine(floor, length > 0).sum(axis=1) > 0.0,
         "mean": np.array([shop.time.mean() for shop in shops]),
         "starts": np.zeros(floor["times"].shape),
         "running": np.zeros(size[:2], bool),
+        "bidding": length > 0,
         "holder": np.full(floor["free"].shape, IDLE),
         "real_times": shop_floor.pad_operations(real),
         "real_ready": np.zeros(size[:2]),
     }
 
 
-def is_waiting(floor: World) -> np.ndarray:
-    """Return the mask (B, N) of the orders that stand in a machine's queue."""
-    return (floor["begun"] < floor["length"]) & ~floor["running"]
+def run_to_next_auction(floor: World, winners: np.ndarray, sigma: float, min_bidders: int) -> World:
+    """Give the ``winners`` (B, N) their machines, and return the floor at the next auction, or at the end.
 
-
-def assign_machines(floor: World, winners: np.ndarray) -> World:
-    """Give the ``winners`` (B, N) their next machines. A machine waits for a winner that is on its way.
-
-    If a shop would stand still, its first waiting order starts, so any bids give a complete schedule.
+    With ``min_bidders`` 2, an order without a rival starts at once; with 1, it has to bid. Any winners lead
+    to a complete schedule.
     """
-    waiting = is_waiting(floor)
-    stalled = waiting & ~(floor["running"] | winners).any(axis=1, keepdims=True)
-    if stalled.any():
-        winners = winners | (stalled & (stalled.cumsum(axis=1) == 1))
-    holder = floor["holder"].copy()
-    env_index, order = np.nonzero(winners)
-    holder[env_index, floor["machine"][env_index, order]] = order
-
-    begins = winners & waiting
-    env_index, order = np.nonzero(begins)
-    operation = env_index, order, floor["begun"][env_index, order]
-    starts = floor["starts"].copy()
-    starts[operation] = floor["clock"][env_index]
-    real_ready = floor["real_ready"].copy()
-    real_ready[env_index, order] = starts[operation] + floor["real_times"][operation]
-    return shop_floor.begin_operations(floor, begins) | {
-        "holder": holder,
-        "starts": starts,
-        "running": floor["running"] | begins,
-        "real_ready": real_ready,
-    }
-
-
-def run_to_next_auction(floor: World, sigma: float) -> World:
-    """End at least one operation, and go on until an order waits at an idle machine or the shop is done."""
-    floor = floor | {name: floor[name].copy() for name in ("clock", "running", "holder")}
-    floor["on_offer"] = np.zeros(floor["holder"].shape, bool)
-    _run_shops(_Progress(*(floor[name] for name in _Progress._fields)))
-    clock, running, holder = floor["clock"], floor["running"], floor["holder"]
-    ready = np.where(running, floor["ready"], floor["real_ready"])
-    if sigma:
-        env_index, order = np.nonzero(running)
-        operation = env_index, order, floor["begun"][running] - 1
-        start = floor["starts"][operation]
-        ready[running] = start + expected_time(floor["times"][operation], clock[env_index] - start, sigma)
-    return floor | {"ready": ready, "free": np.where(holder == IDLE, clock[:, None], entries(ready, holder))}
-
-
-class _Progress(NamedTuple):
-    """The entries of a floor that the passing of time reads or changes."""
-
-    clock: np.ndarray
-    mean: np.ndarray
-    running: np.ndarray
-    real_ready: np.ndarray
-    begun: np.ndarray
-    length: np.ndarray
-    machine: np.ndarray
-    holder: np.ndarray
-    on_offer: np.ndarray
+    floor = floor | {name: floor[name].copy() for name in _CHANGING}
+    auctions = np.empty(floor["free"].shape[1], _AUCTION)
+    _run_shops(_Floor(*(floor[name] for name in _Floor._fields)), winners, auctions, sigma, min_bidders)
+    return floor
 
 
 @compiled
-def _run_shops(floor: _Progress) -> None:
+def _run_shops(floor: _Floor, winners: np.ndarray, auctions: Any, sigma: float, min_bidders: int) -> None:
     for env in range(len(floor.clock)):
-        while _end_next_operations(floor, env) and not _offer_machines(floor, env):
-            pass
+        _assign_machines(floor, env, winners[env])
+        while _end_next_operations(floor, env):
+            _update_expectations(floor, env, sigma)
+            if _open_auctions(floor, env, auctions, min_bidders):
+                break
 
 
 @inlined
-def _end_next_operations(floor: _Progress, env: int) -> bool:
+def _assign_machines(floor: _Floor, env: int, winners: np.ndarray) -> None:
+    """Start the winners, or let their machines wait for them. If nothing runs, the first bidder starts."""
+    is_stalled = True
+    for order in range(len(winners)):
+        if winners[order] and floor.running[env, order]:
+            floor.holder[env, floor.machine[env, order]] = order
+        elif winners[order]:
+            _start(floor, env, order)
+        is_stalled &= not floor.running[env, order]
+    for order in range(len(winners)):
+        if is_stalled and floor.bidding[env, order]:
+            _start(floor, env, order)
+            break
+
+
+@inlined
+def _start(floor: _Floor, env: int, order: int) -> None:
+    operation = env, order, floor.begun[env, order]
+    floor.starts[operation] = floor.clock[env]
+    floor.real_ready[env, order] = floor.clock[env] + floor.real_times[operation]
+    floor.running[env, order] = True
+    floor.holder[env, floor.machine[env, order]] = order
+    _begin_operation(floor, env, order)
+
+
+@inlined
+def _end_next_operations(floor: _Floor, env: int) -> bool:
     """End one shop's earliest operations, and release their machines. Return False if none was running."""
     running, ends, holder = floor.running[env], floor.real_ready[env], floor.holder[env]
     earliest = np.inf
-    for order in range(len(running)):
-        if running[order]:
+    for order in holder:
+        if order != IDLE:
             earliest = min(earliest, ends[order])
-    for order in range(len(running)):
-        if running[order] and ends[order] <= earliest + _SIMULTANEOUS * floor.mean[env]:
+    for machine, order in enumerate(holder):
+        if order != IDLE and ends[order] <= earliest + _SIMULTANEOUS * floor.mean[env]:
             running[order] = False
-            floor.clock[env] = max(floor.clock[env], ends[order])
-    for machine in range(len(holder)):
-        if holder[machine] != IDLE and not running[holder[machine]]:
             holder[machine] = IDLE
+            floor.ready[env, order] = ends[order]
+            floor.clock[env] = max(floor.clock[env], ends[order])
     return earliest < np.inf
 
 
 @inlined
-def _offer_machines(floor: _Progress, env: int) -> bool:
-    """Mark one shop's idle machines for which an order waits, and return whether there are any."""
+def _update_expectations(floor: _Floor, env: int, sigma: float) -> None:
+    clock = floor.clock[env]
+    for machine, order in enumerate(floor.holder[env]):
+        if order == IDLE:
+            floor.free[env, machine] = clock
+        else:
+            operation = env, order, floor.begun[env, order] - 1
+            start = floor.starts[operation]
+            end = start + expected_time(floor.times[operation], clock - start, sigma)
+            floor.free[env, machine] = floor.ready[env, order] = end
+
+
+@inlined
+def _open_auctions(floor: _Floor, env: int, auctions: Any, min_bidders: int) -> bool:
+    """Start the orders that need no auction, and return whether any bidders are left."""
+    while _mark_bidders(floor, env, auctions):
+        has_started = False
+        for order, machine in enumerate(floor.machine[env]):
+            if floor.bidding[env, order] and auctions[machine].num_bidders < min_bidders:
+                _start(floor, env, order)
+                has_started = True  # so it may bid for its following machine
+        if not has_started:
+            return True
+    return False
+
+
+@inlined
+def _mark_bidders(floor: _Floor, env: int, auctions: Any) -> bool:
+    """Set ``bidding`` and the ``auctions`` (M,), and return whether there is a bidder.
+
+    The bidders for an idle machine with a queue are the orders that arrive before any could have left it.
+    """
+    bidding, running, ready = floor.bidding[env], floor.running[env], floor.ready[env]
+    for auction in auctions:
+        auction.earliest_end = np.inf
+        auction.num_waiting = auction.num_bidders = 0
+    for order, machine in enumerate(floor.machine[env]):
+        is_unfinished = floor.begun[env, order] < floor.length[env, order]
+        bidding[order] = is_unfinished and floor.holder[env, machine] == IDLE
+        if bidding[order]:
+            end = max(ready[order], floor.clock[env]) + floor.time[env, order]
+            auctions[machine].earliest_end = min(auctions[machine].earliest_end, end)
+            auctions[machine].num_waiting += not running[order]
     found = False
     for order, machine in enumerate(floor.machine[env]):
-        waits = not floor.running[env, order] and floor.begun[env, order] < floor.length[env, order]
-        if waits and floor.holder[env, machine] == IDLE:
-            floor.on_offer[env, machine] = found = True
+        if bidding[order]:
+            auction = auctions[machine]
+            deadline = max(auction.earliest_end - ROUNDING * floor.mean[env], floor.clock[env])
+            bidding[order] = auction.num_waiting > 0 and ready[order] <= deadline
+            auction.num_bidders += bidding[order]
+            found |= bidding[order]
     return found
 
 
@@ -161,10 +207,15 @@ def draw_real_times(planned: np.ndarray, sigma: float, rng: np.random.Generator)
     return planned * rng.lognormal(-(sigma**2) / 2.0, sigma, planned.shape)
 
 
-def expected_time(planned: np.ndarray, elapsed: np.ndarray, sigma: float) -> np.ndarray:
-    """Return the mean of `draw_real_times`, given that the operations have run for ``elapsed`` already."""
-    from scipy.special import log_ndtr  # slow to load
+@inlined
+def expected_time(planned: float, elapsed: float, sigma: float) -> float:
+    """Return the mean of `draw_real_times`, given that the operation has run for ``elapsed`` already."""
+    if sigma == 0.0 or elapsed == 0.0:
+        return planned
+    deviations = math.log(elapsed / planned) / sigma
+    return planned * _normal_tail(deviations - sigma / 2.0) / _normal_tail(deviations + sigma / 2.0)
 
-    with np.errstate(divide="ignore"):
-        deviations = np.log(planned / elapsed) / sigma
-    return planned * np.exp(log_ndtr(deviations + sigma / 2.0) - log_ndtr(deviations - sigma / 2.0))
+
+@inlined
+def _normal_tail(deviations: float) -> float:
+    return math.erfc(deviations / math.sqrt(2.0)) / 2.0

@@ -15,7 +15,6 @@ import numpy as np
 from camac_dra.environment.scenarios.job_shop.outlook import (
     FAR,
     NEAR,
-    ROUNDING,
     Outlook,
     ShopView,
     decay,
@@ -61,51 +60,52 @@ class _Contest(NamedTuple):
     critical_arrival: float  # the sum of criticality times arrival
 
 
-@compiled
-def find_bidders(shops: ShopView, on_offer: np.ndarray) -> np.ndarray:
-    """Return the mask (B, N) of the orders that arrive before any other could have finished at the machine.
+def describe_bidders(shops: ShopView, bidding: np.ndarray) -> np.ndarray:
+    """Return the features (B, N, X) of the orders that are ``bidding`` (B, N), and zeros without a rival.
 
-    Every array of ``shops`` has a leading axis B. ``on_offer`` (B, M) marks the auctioned machines.
+    Every array of ``shops`` has a leading axis B.
     """
-    may_bid = np.zeros(shops.begun.shape, np.bool_)
-    buffer = np.empty(shops.begun.shape[1], np.int64)
-    for env, machine in np.argwhere(on_offer):
-        for order in buffer[: _list_bidders(_shop_at(shops, env), machine, buffer)]:
-            may_bid[env, order] = True
-    return may_bid
-
-
-def describe_bidders(shops: ShopView, on_offer: np.ndarray) -> np.ndarray:
-    """Return the features (B, N, X) of the orders of `find_bidders`. They are zero without a rival."""
-    features = np.zeros((*shops.begun.shape, len(FEATURES)), np.float32)
-    outlook = empty_outlook(shops.begun.shape[1], shops.busy.shape[1])
-    _describe_auctions(shops, on_offer, outlook, features.view(_ROW))
+    features = np.zeros((*bidding.shape, len(FEATURES)), np.float32)
+    outlook = empty_outlook(bidding.shape[1], shops.busy.shape[1])
+    _describe_auctions(shops, bidding.copy(), outlook, features.view(_ROW))
     return features
 
 
 @compiled
-def _describe_auctions(shops: ShopView, on_offer: np.ndarray, outlook: Outlook, rows: np.ndarray) -> None:
+def _describe_auctions(shops: ShopView, pending: np.ndarray, outlook: Outlook, rows: np.ndarray) -> None:
     buffer = np.empty(rows.shape[1], np.int64)
-    for env, machine in np.argwhere(on_offer):
+    for env in range(len(pending)):
         shop = _shop_at(shops, env)
-        bidders = buffer[: _list_bidders(shop, machine, buffer)]
-        if len(bidders) < 2:
-            continue
-        fill_outlook(outlook, shop, machine)
-        contest = _contest(shop, outlook, bidders)
-        for order in bidders:
-            row = rows[env, order, 0]
-            _describe_bid(row, shop, outlook, order, contest)
-            _describe_order(row, shop, outlook, order)
-            _describe_supply(row, shop, outlook, order)
-            _describe_congestion(row, shop, outlook, order)
-            _describe_clashes(row, shop, outlook, order, contest)
+        for order in range(len(buffer)):
+            if pending[env, order]:
+                bidders = buffer[: _take_bidders(shop, _machine(shop, order), pending[env], buffer)]
+                if len(bidders) > 1:
+                    _describe_auction(rows[env], shop, outlook, bidders)
+
+
+@inlined
+def _describe_auction(rows: np.ndarray, shop: ShopView, outlook: Outlook, bidders: np.ndarray) -> None:
+    fill_outlook(outlook, shop, _machine(shop, bidders[0]))
+    contest = _contest(shop, outlook, bidders)
+    for order in bidders:
+        row = rows[order, 0]
+        _describe_bid(row, shop, outlook, order, contest)
+        _describe_order(row, shop, outlook, order)
+        _describe_supply(row, shop, outlook, order)
+        _describe_congestion(row, shop, outlook, order)
+        _describe_clashes(row, shop, outlook, order, contest)
 
 
 @compiled
 def _shop_at(shops: ShopView, env: int) -> ShopView:
     route, time, work, begun, length, arrival, busy = shops
     return ShopView(route[env], time[env], work[env], begun[env], length[env], arrival[env], busy[env])
+
+
+@inlined
+def _machine(shop: ShopView, order: int) -> int:
+    """Return the machine of an order's next operation."""
+    return shop.route[order, shop.begun[order]]
 
 
 @inlined
@@ -121,18 +121,12 @@ def _lead(shop: ShopView, order: int, step: int) -> float:
 
 
 @inlined
-def _list_bidders(shop: ShopView, machine: int, bidders: np.ndarray) -> int:
-    """Write the orders that may bid for ``machine`` to the start of ``bidders``, and return their number."""
-    num_inbound = 0
-    earliest_end = np.inf
-    for order in range(len(shop.begun)):
-        if shop.route[order, shop.begun[order]] == machine and shop.begun[order] < shop.length[order]:
-            earliest_end = min(earliest_end, _end(shop, order))
-            bidders[num_inbound] = order
-            num_inbound += 1
+def _take_bidders(shop: ShopView, machine: int, pending: np.ndarray, bidders: np.ndarray) -> int:
+    """Move one machine's bidders from the mask ``pending`` to the list ``bidders``; return their number."""
     count = 0
-    for order in bidders[:num_inbound]:
-        if shop.arrival[order] <= max(earliest_end - ROUNDING, 0.0):
+    for order in range(len(pending)):
+        if pending[order] and _machine(shop, order) == machine:
+            pending[order] = False
             bidders[count] = order
             count += 1
     return count
