@@ -7,7 +7,7 @@ environment:
   dynamics:
     kind: job_shop
     options:
-      shapes: [[13, 13], [15, 12], [18, 10], [24, 8]]  # orders and machines; the tall one prepares for large shops
+      shapes: [[15, 15], [18, 15], [22, 12], [26, 10]]  # orders and machines; the tall one prepares for large shops
       evaluation:
         orders: builtin:job_shop/taillard.csv.gz
   mechanism: highest_bid
@@ -17,23 +17,29 @@ environment:
 
 model:
   hidden_sizes: [64, 32]
-  activation: elu
+  activation: relu
   learning_rate: 0.008
   gamma: 1.0
 
 training:
   trainer: rllib
   algorithm: AuctionPPO
-  num_episodes: 15360
-  total_envs: 256
-  batch_size: 4096
-  num_epochs: 2
-  entropy_coeff: 0.06
-  evaluation_interval: 6
+  num_episodes: 9600
+  total_envs: 192
+  batch_size: 8192
+  num_epochs: 1
+  entropy_coeff: 0.05
+  evaluation_interval: 5
   evaluation_episodes: 128  # random shops per validation, and the most shops of the test
   evaluation_time_limit: 900  # tabu search replans thousands of times if sigma is set
 
 sizes:
   full:
     model: {hidden_sizes: [96, 48], learning_rate: 0.005}
-    training: {num_episodes: 57600, total_envs: 384, evaluation_interval: 15, evaluation_episodes: 256}
+    training:
+      num_episodes: 46080
+      total_envs: 384
+      batch_size: 16384
+      num_epochs: 2
+      evaluation_interval: 12
+      evaluation_episodes: 384

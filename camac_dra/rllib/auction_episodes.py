@@ -99,12 +99,19 @@ def _linked_bids(bids: Bids) -> np.ndarray:
     return connected_components(graph, directed=False)[1]
 
 
-def rollout_advantages(rewards: np.ndarray, rollouts: int, gamma: float) -> np.ndarray:
+def rollout_advantages(rewards: np.ndarray, auctions: np.ndarray, rollouts: int, gamma: float) -> np.ndarray:
     """Return each step's discounted return (T, B), minus its mean over the rollouts of the same problem.
 
-    ``rewards`` (T, B) are the team's. Environments whose indices differ by B / rollouts share a problem.
+    ``rewards`` (T, B) are the team's, and ``auctions`` is `Bids.auction`. Environments whose indices differ by
+    B / rollouts share a problem. A rollout keeps the return of its last bid: if that fell to 0, the late bids
+    of longer rollouts would get the whole final reward as their advantage.
     """
-    returns = rewards.reshape(len(rewards), rollouts, -1).astype(np.float64)
-    for step in reversed(range(len(returns) - 1)):
+    num_steps, num_envs = rewards.shape
+    returns = rewards.astype(np.float64)
+    for step in reversed(range(num_steps - 1)):
         returns[step] += gamma * returns[step + 1]
+    last_bid = np.zeros(num_envs, np.int64)
+    np.maximum.at(last_bid, auctions % num_envs, auctions // num_envs)
+    steps = np.minimum(np.arange(num_steps)[:, None], last_bid)
+    returns = np.take_along_axis(returns, steps, axis=0).reshape(num_steps, rollouts, -1)
     return (returns - returns.mean(axis=1, keepdims=True)).reshape(rewards.shape)

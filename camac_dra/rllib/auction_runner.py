@@ -80,7 +80,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
             step, rewards[len(steps)] = self._step(core, explore)
             steps.append(step)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
-        advantages = rollout_advantages(rewards, self._rollouts, self.config.gamma)
+        advantages = rollout_advantages(rewards, bids.auction, self._rollouts, self.config.gamma)
         self._log_step_counts(advantages.size, [advantages.size] * core.num_agents)
         return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._modules[0])
 

@@ -100,7 +100,12 @@ def test_conflicts_link_bids_by_capacity_and_rank_them_down_to_the_last_winner()
 
 def test_the_baseline_is_the_mean_of_the_rollouts_of_one_problem():
     rewards = np.array([[1.0, 100.0, 3.0, 100.0], [0.0, 8.0, 4.0, 0.0]])
-    assert rollout_advantages(rewards, 2, 0.5).tolist() == [[-2, 2, 2, -2], [-2, 4, 2, -4]]
+    assert rollout_advantages(rewards, np.arange(8), 2, 0.5).tolist() == [[-2, 2, 2, -2], [-2, 4, 2, -4]]
+
+
+def test_a_rollout_that_ends_early_stays_in_the_baseline():
+    rewards = np.array([[0.0, 0.0], [100.0, 0.0], [0.0, 98.0]])
+    assert rollout_advantages(rewards, np.array([0, 1, 2, 3, 5]), 2, 1.0).tolist() == [[1, -1]] * 3
 
 
 def test_minibatches_hold_whole_conflicts():

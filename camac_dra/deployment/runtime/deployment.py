@@ -157,7 +157,8 @@ class Deployment:
         self._baseline = policy if isinstance(policy, Heuristic) else None
         processes = 0 if self._baseline else _count_processes(env.num_agents, self.options.agents_per_actor)
         if processes:
-            say(f"Starting {env.num_agents} agents in {processes} process{'es' * (processes > 1)}")
+            agents = f"{env.num_agents} agent{'s' * (env.num_agents > 1)}"
+            say(f"Starting {agents} in {processes} process{'es' * (processes > 1)}")
         self._members = np.array_split(np.arange(env.num_agents), processes) if processes else []
         if isinstance(policy, Heuristic):
             default_agreement = agreement_for(coordination, env.config)

@@ -31,6 +31,8 @@ ENVIRONMENT_DEFAULTS = {
     "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that request none
     "RAY_event_stats": "0",  # these statistics for Ray's own logs take a tenth of a call's CPU time
     "RAY_worker_niceness": "0",  # at Ray's default of 15, an agent gets 3 % of a contended core
+    # Ray warns at four times this many processes; by default, 8 agents on 2 cores are enough for that.
+    "RAY_worker_maximum_startup_concurrency": str(max(os.cpu_count() or 1, 8)),
 }
 JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
 CONNECT_ATTEMPTS = (

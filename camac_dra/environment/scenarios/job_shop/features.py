@@ -1,13 +1,14 @@
 """The observation of an order that bids for a machine.
 
 All features are ratios, or times in units of the shop's mean operation time, so one policy serves shops of
-any size and unit. `outlook` defines heads, tails and criticality.
+any size and unit. `outlook` defines heads, tails, paced times and criticality.
 
 Axes: B environments, N orders, M machines, X features.
 """
 
 from __future__ import annotations
 
+import math
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -20,7 +21,8 @@ from camac_dra.environment.scenarios.job_shop.outlook import (
     decay,
     empty_outlook,
     fill_outlook,
-    slot_at,
+    interpolate,
+    slots_of,
 )
 from camac_dra.utils.compilation import compiled, inlined
 
@@ -32,12 +34,14 @@ FEATURES = {
     "operations_left": "the number of its remaining operations, on a logarithmic scale",
     "remaining_share": "its remaining time, as a share of the shop's lower bound",
     "slack": "how much earlier it could finish than the longest order",
-    "urgency": "1 if any wait raises the lower bound, and less with more room",
     "next_wait": "its expected wait at the machine after this one",
     "feeds_loaded": "how soon it brings work to heavily loaded machines with short queues",
-    "feeds_bottleneck": "the work that it soon brings to a bottleneck that is about to starve",
-    "feeds_tight": "the work that it brings to starving machines whose bound depends on that work",
-    "followers": "the critical work that reaches its later machines just after it",
+    "overrun": "how far past the lower bound a later machine would run, from the order's arrival on",
+    "pressure": "its work at later machines, weighted steeply by those overruns",
+    "near_pressure": "the same, weighted more gently, and mostly for its next few machines",
+    "paced_overrun": "the overrun if the other orders advance at an even pace, to end at the lower bound",
+    "paced_pressure": "the near pressure at that pace",
+    "paced_wait": "its waits at the next few machines, if all orders take their turns at that pace",
     "final_jam": "the congestion at the machines near the end of its route",
     "worst_clash": "how much a loss worsens its worst clashes with critical orders at later machines",
     "total_clash": "how much a loss adds to the waits in all of those clashes",
@@ -46,7 +50,11 @@ _ROW = np.dtype([(name, np.float32) for name in FEATURES])
 _MAX_SLACK = 12.0  # larger slacks, waits and jams are all alike
 _MAX_WAIT = 4.0
 _MAX_JAM = 5.0
-_URGENCY_SCALE = 4.0
+_MIN_OVERRUN = -10.0
+_MAX_OVERRUN = 4.0
+_OVERRUN_SCALE = 3.0  # the overrun over which pressure grows by a factor of e
+_HEAD_STRETCH = 1.3  # orders wait on their way, so they arrive later than their heads say
+_LOG_OFFSET = 0.3
 _CLASH_MARGIN = 2.0  # a clash counts if it brings an order's finish this close to the longest order's
 
 
@@ -91,7 +99,7 @@ def _describe_auction(rows: np.ndarray, shop: ShopView, outlook: Outlook, bidder
         row = rows[order, 0]
         _describe_bid(row, shop, outlook, order, contest)
         _describe_order(row, shop, outlook, order)
-        _describe_supply(row, shop, outlook, order)
+        _describe_pressure(row, shop, outlook, order)
         _describe_congestion(row, shop, outlook, order)
         _describe_clashes(row, shop, outlook, order, contest)
 
@@ -161,47 +169,63 @@ def _describe_order(row: Any, shop: ShopView, outlook: Outlook, order: int) -> N
     """Set the features on the order's own remaining work."""
     summary = outlook.summary[0]
     finish = outlook.orders[order].finish
-    row.operations_left = np.log(shop.length[order] - shop.begun[order])
+    row.operations_left = math.log(shop.length[order] - shop.begun[order])
     row.remaining_share = finish / summary.bound
     row.slack = min(summary.longest - finish, _MAX_SLACK)
-    row.urgency = decay((summary.bound - finish) / _URGENCY_SCALE)
 
 
 @inlined
-def _describe_supply(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
-    """Set the features on the later machines that need the order to stay busy."""
-    summary = outlook.summary[0]
-    next_time = shop.time[order, shop.begun[order]]
+def _describe_pressure(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
+    """Set the features on the later machines that will end late if the order arrives late.
+
+    A machine's overrun is the order's head, plus the work that follows there, beyond the shop's lower bound.
+    """
+    row.overrun = row.paced_overrun = max(outlook.orders[order].finish - outlook.summary[0].bound, _MIN_OVERRUN)
+    pressure = near_pressure = paced_pressure = _LOG_OFFSET
     for step in range(shop.begun[order] + 1, shop.length[order]):
-        index = shop.route[order, step]
-        machine = outlook.machines[index]
-        busy = shop.busy[index]
-        time = shop.time[order, step]
-        lead = _lead(shop, order, step)
-        slot = outlook.slots[index, slot_at(outlook, shop.work[order, step + 1])]
-        heaviness = (machine.load / summary.bound) ** 4
-        tightness = decay((summary.slot_bound - slot.bound) / NEAR)
-        row.feeds_loaded += heaviness * decay((next_time + lead + busy + machine.queue) / NEAR)
-        row.feeds_bottleneck += time * machine.bottleneck * decay((lead + busy + machine.near_work) / NEAR)
-        row.feeds_tight += time * tightness * decay((lead + 1.5 * (busy + machine.far_work)) / FAR)
+        index, time = shop.route[order, step], shop.time[order, step]
+        head = outlook.orders[order].finish - shop.work[order, step]
+        head_slot, paced_slot, _ = slots_of(outlook, shop, order, step)
+        spare = outlook.summary[0].bound - outlook.machines[index].load - outlook.machines[index].tail
+        overrun = _HEAD_STRETCH * head - interpolate(outlook.by_head, index, head_slot) - spare
+        paced_overrun = head + time / 2.0 - interpolate(outlook.by_pace, index, paced_slot) - spare
+        row.overrun = max(row.overrun, overrun)
+        row.paced_overrun = max(row.paced_overrun, paced_overrun)
+        weight = _overrun_weight(overrun)
+        pressure += time * weight**2
+        near_pressure += time * weight * decay(head / FAR)
+        paced_pressure += time * _overrun_weight(paced_overrun) * decay(head / FAR)
+    row.pressure = math.log(pressure)
+    row.near_pressure = math.log(near_pressure)
+    row.paced_pressure = math.log(paced_pressure)
+
+
+@inlined
+def _overrun_weight(overrun: float) -> float:
+    return math.exp(min(overrun, _MAX_OVERRUN) / _OVERRUN_SCALE)
 
 
 @inlined
 def _describe_congestion(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
     """Set the features on the other work at the order's later machines."""
     following = shop.begun[order] + 1
+    arrival = _end(shop, order)
+    waits = _LOG_OFFSET
     for step in range(following, shop.length[order]):
-        index = shop.route[order, step]
-        time = shop.time[order, step]
-        tail = shop.work[order, step + 1]
+        index, time = shop.route[order, step], shop.time[order, step]
+        machine, busy = outlook.machines[index], shop.busy[index]
+        head = outlook.orders[order].finish - shop.work[order, step]
+        _, paced_slot, tail_slot = slots_of(outlook, shop, order, step)
         if step == following:
-            wait = shop.busy[index] + outlook.machines[index].inbound - _end(shop, order)
-            row.next_wait = min(wait, _MAX_WAIT)
-        slot = slot_at(outlook, outlook.orders[order].finish - tail - time / 2.0)
-        traffic = outlook.slots[index, slot + 1].traffic + outlook.slots[index, slot + 2].traffic
-        row.followers += time * traffic * decay(_lead(shop, order, step) / FAR)
-        jam = outlook.slots[index, slot_at(outlook, tail)].jam - time / 2.0
-        row.final_jam += min(jam, _MAX_JAM) * decay(tail / FAR)
+            row.next_wait = min(busy + machine.inbound - arrival, _MAX_WAIT)
+        heaviness = (machine.load / outlook.summary[0].bound) ** 4
+        row.feeds_loaded += heaviness * decay((head + busy + machine.queue) / NEAR)
+        jam = interpolate(outlook.jam, index, tail_slot) - time / 2.0
+        row.final_jam += min(jam, _MAX_JAM) * decay(shop.work[order, step + 1] / FAR)
+        turn = busy + interpolate(outlook.by_pace, index, paced_slot) - time / 2.0
+        waits += max(turn - arrival, 0.0) * decay(head / NEAR)
+        arrival = max(arrival, turn) + time
+    row.paced_wait = math.log(waits)
 
 
 @inlined

@@ -1,7 +1,8 @@
 """A summary of one shop's remaining work, from which every order's features are read.
 
 Times are planned ones, counted from now, in units of the shop's mean operation time. An operation's *head* is
-its start if its order never waits again, and its *tail* is the order's work after it.
+its start if its order never waits again, and its *tail* is the order's work after it. Its *paced time* is
+its midpoint if its order spreads its waits evenly, and ends at the shop's lower bound.
 
 Axes: N orders, L operations per order, M machines, S time slots, V critical visits.
 """
@@ -19,7 +20,9 @@ FAR = 6.0
 SLACK_SCALE = 3.0  # the slack over which criticality falls by a factor of e
 CRITICAL_SLACK = 7.0  # an order with less slack is critical
 MAX_VISITS = 24  # per machine; bounds the cost of a feature in large shops
-NUM_SLOTS = 16
+MAX_SLOTS = 32
+_PACED_SLOT = 1.5  # the width of a slot of paced times, where `MAX_SLOTS` allows; other slots have width 1
+_PACE_MARGIN = 0.3  # added before and after an order, so that one without work has a pace too
 ROUNDING = 1e-6  # keeps comparisons of times the same in any unit
 
 
@@ -30,8 +33,8 @@ def _floats(*names: str) -> np.dtype:
 _SUMMARY = _floats(
     "longest",  # the latest finish of an order
     "bound",  # a lower bound on the time until the shop is done
-    "slot_bound",  # the largest bound of a slot
-    "slots_per_time",
+    "slots_per_time",  # of heads and tails
+    "paced_slots",  # the number of slots from now to the bound
 )
 _ORDER = _floats(
     "finish",  # if it never waits after reaching its next machine
@@ -41,19 +44,10 @@ _MACHINE = _floats(
     "load",  # all work that it has yet to start
     "queue",  # the part of the load that is waiting
     "inbound",  # the part that is waiting or on its way
-    "near_work",  # the load, discounted by heads
-    "far_work",
     "head",  # the earliest of its operations
     "tail",  # the shortest
     "bound",  # head + load + tail
     "criticality",  # 1 for the machine with the largest bound, falling with the slack
-    "bottleneck",  # a sharper criticality that sums to 1 over the machines
-)
-_SLOT = _floats(
-    "traffic",  # the work with a head in this slot, weighted by its orders' criticality
-    "work",  # the work with a tail in this slot
-    "jam",  # the wait of that work, in a schedule that is built backwards from the end
-    "bound",  # the largest head + load + tail among the sets of operations that include that work
 )
 _VISIT = _floats("head", "time", "tail")
 
@@ -71,23 +65,28 @@ class ShopView(NamedTuple):
 
 
 class Outlook(NamedTuple):
-    """Record arrays that `fill_outlook` overwrites for one shop after another."""
+    """Arrays that `fill_outlook` overwrites for one shop after another."""
 
     summary: Any  # (1,)
     orders: Any  # (N,)
     machines: Any  # (M,)
-    slots: Any  # (M, S + 2); the last two stay empty
+    by_head: np.ndarray  # (M, S + 2) the work with an earlier head than the slot's
+    by_pace: np.ndarray  # (M, S + 2) the work with an earlier paced time
+    jam: np.ndarray  # (M, S + 2) the wait of work with the slot's tail, if scheduled backwards from the end
     visits: Any  # (M, V) the operations of critical orders
     num_visits: np.ndarray  # (M,)
 
 
 def empty_outlook(num_orders: int, num_machines: int) -> Outlook:
     """Allocate an outlook for shops of up to this size."""
+    profile = num_machines, MAX_SLOTS + 2
     return Outlook(
         np.zeros(1, _SUMMARY),
         np.zeros(num_orders, _ORDER),
         np.zeros(num_machines, _MACHINE),
-        np.zeros((num_machines, NUM_SLOTS + 2), _SLOT),
+        np.zeros(profile),
+        np.zeros(profile),
+        np.zeros(profile),
         np.zeros((num_machines, MAX_VISITS), _VISIT),
         np.zeros(num_machines, np.int64),
     )
@@ -100,9 +99,21 @@ def decay(x: float) -> float:
 
 
 @inlined
-def slot_at(outlook: Outlook, time: float) -> int:
-    """Return the index of the slot of a head or a tail."""
-    return int(time * outlook.summary[0].slots_per_time + ROUNDING)
+def slots_of(outlook: Outlook, shop: ShopView, order: int, step: int) -> tuple[float, float, float]:
+    """Return an operation's fractional slots in the profiles ``by_head``, ``by_pace`` and ``jam``."""
+    summary = outlook.summary[0]
+    finish = outlook.orders[order].finish
+    head = finish - shop.work[order, step]
+    progress = (head + shop.time[order, step] / 2.0 + _PACE_MARGIN) / (finish + 2.0 * _PACE_MARGIN)
+    tail = shop.work[order, step + 1]
+    return head * summary.slots_per_time, progress * summary.paced_slots, tail * summary.slots_per_time
+
+
+@inlined
+def interpolate(profile: np.ndarray, machine: int, slot: float) -> float:
+    """Return a machine's value in a ``profile`` (M, S + 2) at a fractional slot."""
+    lower = int(slot)
+    return profile[machine, lower] + (slot - lower) * (profile[machine, lower + 1] - profile[machine, lower])
 
 
 @inlined
@@ -114,19 +125,18 @@ def fill_outlook(outlook: Outlook, shop: ShopView, auctioned: int) -> None:
         if shop.begun[order] < shop.length[order]:
             _add_route(outlook, shop, order, auctioned)
     _rate_machines(outlook, shop)
-    for machine in range(len(shop.busy)):
-        _rate_slots(outlook, machine)
+    _fill_profiles(outlook, shop)
 
 
 @inlined
 def _clear(outlook: Outlook) -> None:
     for index in range(len(outlook.machines)):
         machine = outlook.machines[index]
-        machine.load = machine.queue = machine.inbound = machine.near_work = machine.far_work = 0.0
+        machine.load = machine.queue = machine.inbound = 0.0
         machine.head = machine.tail = np.inf
         outlook.num_visits[index] = 0
-        for slot in range(NUM_SLOTS):
-            outlook.slots[index, slot].traffic = outlook.slots[index, slot].work = 0.0
+        for slot in range(MAX_SLOTS + 2):
+            outlook.by_head[index, slot] = outlook.by_pace[index, slot] = outlook.jam[index, slot] = 0.0
 
 
 @inlined
@@ -142,8 +152,8 @@ def _rate_orders(outlook: Outlook, shop: ShopView) -> None:
     for record in outlook.orders:
         record.criticality = decay((longest - record.finish) / SLACK_SCALE)
     summary = outlook.summary[0]
-    summary.longest = summary.slot_bound = longest
-    summary.slots_per_time = min(1.0, (NUM_SLOTS - 1) / longest)
+    summary.longest = longest
+    summary.slots_per_time = min(1.0, MAX_SLOTS / longest)
 
 
 @inlined
@@ -151,7 +161,6 @@ def _add_route(outlook: Outlook, shop: ShopView, order: int, auctioned: int) -> 
     """Add an order's remaining operations to their machines. Rivals in the auction make no visits."""
     first = shop.begun[order]
     finish = outlook.orders[order].finish
-    criticality = outlook.orders[order].criticality
     target = shop.route[order, first]
     outlook.machines[target].inbound += shop.time[order, first]
     if shop.arrival[order] == 0.0:
@@ -164,12 +173,8 @@ def _add_route(outlook: Outlook, shop: ShopView, order: int, auctioned: int) -> 
         tail = shop.work[order, step + 1]
         machine = outlook.machines[index]
         machine.load += time
-        machine.near_work += time * decay(head / NEAR)
-        machine.far_work += time * decay(head / FAR)
         machine.head = min(machine.head, head)
         machine.tail = min(machine.tail, tail)
-        outlook.slots[index, slot_at(outlook, head + time / 2.0)].traffic += time * criticality
-        outlook.slots[index, slot_at(outlook, tail)].work += time
         if is_critical and outlook.num_visits[index] < MAX_VISITS:
             visit = outlook.visits[index, outlook.num_visits[index]]
             visit.head, visit.time, visit.tail = head, time, tail
@@ -184,28 +189,43 @@ def _rate_machines(outlook: Outlook, shop: ShopView) -> None:
         machine.head = max(machine.head, shop.busy[index])
         machine.bound = machine.head + machine.load + machine.tail if machine.load else shop.busy[index]
         largest = max(largest, machine.bound)
-    total = ROUNDING
     for machine in outlook.machines:
         machine.criticality = decay((largest - machine.bound) / SLACK_SCALE)
-        machine.bottleneck = decay(largest - machine.bound) if machine.load else 0.0
-        total += machine.bottleneck
-    for machine in outlook.machines:
-        machine.bottleneck /= total
-    outlook.summary[0].bound = max(outlook.summary[0].longest, largest)
+    summary = outlook.summary[0]
+    summary.bound = max(summary.longest, largest)
+    summary.paced_slots = min(summary.bound / _PACED_SLOT, MAX_SLOTS)
 
 
 @inlined
-def _rate_slots(outlook: Outlook, index: int) -> None:
+def _fill_profiles(outlook: Outlook, shop: ShopView) -> None:
+    for order in range(len(shop.begun)):
+        for step in range(shop.begun[order], shop.length[order]):
+            machine, time = shop.route[order, step], shop.time[order, step]
+            head_slot, paced_slot, tail_slot = slots_of(outlook, shop, order, step)
+            _add_work(outlook.by_head, machine, head_slot, time)
+            _add_work(outlook.by_pace, machine, paced_slot, time)
+            _add_work(outlook.jam, machine, tail_slot, time)
     summary = outlook.summary[0]
-    width = 1.0 / summary.slots_per_time
-    done = outlook.machines[index].head + outlook.machines[index].load  # the work of this and later slots
-    backlog = bound = 0.0
-    for position in range(NUM_SLOTS):
-        slot = outlook.slots[index, position]
-        slot.jam = backlog + slot.work / 2.0
-        backlog = max(backlog + slot.work - width, 0.0)
-        if slot.work:
-            bound = max(bound, done + position * width)
-        slot.bound = bound
-        done -= slot.work
-    summary.slot_bound = max(summary.slot_bound, bound)
+    last_slot = summary.longest * summary.slots_per_time
+    _accumulate(outlook.by_head, last_slot, 0.0)
+    _accumulate(outlook.by_pace, summary.paced_slots, 0.0)
+    _accumulate(outlook.jam, last_slot, 1.0 / summary.slots_per_time)
+
+
+@inlined
+def _add_work(profile: np.ndarray, machine: int, slot: float, time: float) -> None:
+    """Split an operation between the two nearest slots."""
+    lower = int(slot)
+    profile[machine, lower] += time * (lower + 1 - slot)
+    profile[machine, lower + 1] += time * (slot - lower)
+
+
+@inlined
+def _accumulate(profile: np.ndarray, last_slot: float, service: float) -> None:
+    """Replace each slot's work by the backlog at its middle, if ``service`` is worked off per slot."""
+    for machine in range(len(profile)):
+        backlog = 0.0
+        for slot in range(int(last_slot) + 2):
+            work = profile[machine, slot]
+            profile[machine, slot] = backlog + work / 2.0
+            backlog = max(backlog + work - service, 0.0)

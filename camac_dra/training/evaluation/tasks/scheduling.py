@@ -33,8 +33,11 @@ class SchedulingTask(AllocationTask):
         return -100.0 * result.means()["gap"]
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
-        """Return the latest validation's gap."""
-        return "" if validation is None else f"validation gap {100.0 * validation['gap']:.1f} %"
+        """Return the latest validation's gap. On random shops, it refers to a lower bound."""
+        if validation is None:
+            return ""
+        reference = " to a lower bound" * (_options(self.config.environment).orders is None)
+        return f"validation gap{reference} {100.0 * validation['gap']:.1f} %"
 
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the numbers of baselines and shops."""
