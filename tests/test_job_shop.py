@@ -112,6 +112,7 @@ def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, order
         4,
     )
     assert re.search(r"Fallbacks: \d+ dead.* 1 deaths", screen)
+    assert "Got least" not in screen
     assert list(checked_makespans(orders, schedule)["trained"]) == ["s0"]
 
 

@@ -102,9 +102,9 @@ def _linked_bids(bids: Bids) -> np.ndarray:
 def rollout_advantages(rewards: np.ndarray, auctions: np.ndarray, rollouts: int, gamma: float) -> np.ndarray:
     """Return each step's discounted return (T, B), minus its mean over the rollouts of the same problem.
 
-    ``rewards`` (T, B) are the team's, and ``auctions`` is `Bids.auction`. Environments whose indices differ by
-    B / rollouts share a problem. A rollout keeps the return of its last bid: if that fell to 0, the late bids
-    of longer rollouts would get the whole final reward as their advantage.
+    ``rewards`` (T, B) are the team's, and ``auctions`` is `Bids.auction`. Environments whose indices differ
+    by B / rollouts share a problem. A rollout keeps the return of its last bid: if that fell to 0, the late
+    bids of longer rollouts would get the whole final reward as their advantage.
     """
     num_steps, num_envs = rewards.shape
     returns = rewards.astype(np.float64)

@@ -60,6 +60,14 @@ def test_masked_actions_are_never_taken(
     assert taken == valid_actions
 
 
+def test_dqn_explores_actions_whose_value_is_zero() -> None:
+    module = build_module("DQN", actions=spaces.Discrete(4))
+    for parameter in module.parameters():
+        parameter.data.zero_()
+    actions = module.forward_exploration({Columns.OBS: torch.zeros(500, 3)}, t=0)[Columns.ACTIONS]
+    assert set(actions.tolist()) == {0, 1, 2, 3}
+
+
 def test_multi_discrete_components_may_differ_in_size() -> None:
     module = build_module("PPO", actions=spaces.MultiDiscrete([2, 5, 3]))
     inputs = module.forward_exploration({Columns.OBS: torch.randn(300, 3)})[Columns.ACTION_DIST_INPUTS]

@@ -297,7 +297,8 @@ class Deployment:
         learning.save_if_due()
 
     def _record(self, record: DecisionRecord) -> None:
-        self._shortfalls.add(record)
+        if not self.plant.env.dynamics.makes_schedules:  # every order is served in the end
+            self._shortfalls.add(record)
         if self._metrics is not None:
             self._metrics.add(record)
         if self._log is not None:

@@ -10,8 +10,8 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation.filling import over_resources
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
+from camac_dra.utils.compilation import compiled, dense
 from camac_dra.utils.errors import AllocationError
 
 # A group counts as full when less than this share of its capacity is left, to allow for rounding.
@@ -50,7 +50,7 @@ def whole(
     """
     envs, agents = requesters(requests)
     if order is not None:
-        line = np.lexsort((_rows(order, envs, agents), envs))
+        line = np.lexsort((_expanded(order, requests.shape[:2])[envs, agents], envs))
         agents = agents[line]
     return _serve_whole(requests, capacity, groups, envs, agents)
 
@@ -61,38 +61,43 @@ def requesters(requests: FloatArray) -> tuple[np.ndarray, np.ndarray]:
     return np.divmod(np.flatnonzero(totals > 0.0), requests.shape[1])
 
 
-def _rows(values: FloatArray, envs: np.ndarray, agents: np.ndarray) -> FloatArray:
-    """Look up Q pairs in ``values`` (B or 1, N or 1, ...)."""
-    return values[envs % values.shape[0], agents % values.shape[1]]
+def _expanded(values: FloatArray, shape: tuple[int, ...]) -> FloatArray:
+    """Return ``values`` as a dense array of a ``shape`` to which they broadcast."""
+    return dense(values if values.shape == shape else np.broadcast_to(values, shape))
 
 
 def _serve_whole(
     requests: FloatArray, capacity: FloatArray, groups: Groups, envs: np.ndarray, agents: np.ndarray
 ) -> FloatArray:
-    """Grant the Q listed requests in turn, each if it still fits. ``envs`` must be sorted."""
-    left = np.full((len(requests), groups.num_groups, requests.shape[2]), capacity * (1.0 + _FULL))
+    """Grant the Q listed requests in turn, each if it still fits."""
+    left = _expanded(capacity * (1.0 + _FULL), (len(requests), groups.num_groups, requests.shape[2]))
+    members = _expanded(groups.members, (groups.num_groups, requests.shape[1]))
     grants = np.zeros(requests.shape)
-    num_turns = 1
-    while len(envs):
-        amounts = requests[envs, agents]  # (Q, R)
-        counts = np.bincount(envs)
-        firsts = np.cumsum(counts) - counts
-        is_open = np.ones(len(envs), bool)
-        for turn in range(min(num_turns, counts.max())):
-            rows = firsts[counts > turn] + turn
-            is_open[rows] = False
-            taken = amounts[rows, None] * groups.members.T[agents[rows], :, None]  # (rows, K, R)
-            fits = (taken <= left[envs[rows]]).all(axis=(1, 2))
-            rows = rows[fits]
-            left[envs[rows]] -= taken[fits]
-            grants[envs[rows], agents[rows]] = amounts[rows]
-        # A request that does not fit now never will. Filtering after every turn would cost more than
-        # serving, so the number of turns doubles in each round.
-        room = _rows(groups.min_or_default(left, np.inf), envs, agents)
-        is_open &= over_resources(np.logical_and, (amounts <= room)[None]).ravel()
-        envs, agents = envs[is_open], agents[is_open]
-        num_turns *= 2
+    _grant_in_turn(grants, dense(requests), left, members, envs, agents)
     return grants
+
+
+@compiled
+def _grant_in_turn(
+    grants: FloatArray,
+    requests: FloatArray,
+    left: FloatArray,
+    members: FloatArray,
+    envs: np.ndarray,
+    agents: np.ndarray,
+) -> None:
+    _, num_groups, num_resources = left.shape
+    for turn, env in enumerate(envs):
+        agent = agents[turn]
+        fits = True
+        for group in range(num_groups):
+            for resource in range(num_resources):
+                fits &= members[group, agent] * requests[env, agent, resource] <= left[env, group, resource]
+        if fits:
+            for resource in range(num_resources):
+                grants[env, agent, resource] = requests[env, agent, resource]
+                for group in range(num_groups):
+                    left[env, group, resource] -= members[group, agent] * requests[env, agent, resource]
 
 
 def highest_bid(
@@ -114,19 +119,26 @@ def highest_bid(
 
     Ties go to the lowest arrival rank in `order`, and then to the lowest agent index.
     """
-    envs, agents = requesters(requests)
-    if most is None:
-        scale = requests.max(axis=1)[envs]  # (Q, R)
-    else:
-        scale = _rows(most, envs, agents)
-    parts = requests[envs, agents] / np.where(scale > 0.0, scale, np.inf)
-    bids = np.round(over_resources(np.maximum, parts[None]).ravel(), 9)  # rounding keeps equal levels tied
-    ties = () if order is None else (_rows(order, envs, agents),)
-    line = np.lexsort((*ties, -bids, envs))
-    if most is None:
-        return _serve_whole(requests, capacity, groups, envs[line], agents[line])
-    line = line[bids[line] > 0.0]
-    return _serve_whole(np.broadcast_to(most, requests.shape), capacity, groups, envs[line], agents[line])
+    scale = _expanded(requests.max(axis=1, keepdims=True) if most is None else most, requests.shape)
+    shares = np.zeros(requests.shape[:2])
+    _find_largest_shares(shares, dense(requests), scale)
+    bids = shares.round(9)  # rounding keeps equal levels tied
+    envs, agents = (shares if most is None else bids).nonzero()
+    ties = () if order is None else (_expanded(order, bids.shape)[envs, agents],)
+    line = np.lexsort((*ties, -bids[envs, agents], envs))
+    return _serve_whole(requests if most is None else scale, capacity, groups, envs[line], agents[line])
+
+
+@compiled
+def _find_largest_shares(shares: FloatArray, requests: FloatArray, scale: FloatArray) -> None:
+    """Raise ``shares`` (B, N) to each agent's largest ratio of a request to its ``scale`` (B, N, R)."""
+    num_envs, num_agents, num_resources = requests.shape
+    for env in range(num_envs):
+        for agent in range(num_agents):
+            for resource in range(num_resources):
+                cell = env, agent, resource
+                if requests[cell] > 0.0 and scale[cell] > 0.0:
+                    shares[env, agent] = max(shares[env, agent], requests[cell] / scale[cell])
 
 
 def in_whole_units(

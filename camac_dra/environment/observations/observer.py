@@ -414,7 +414,7 @@ class ScenarioObserver:
         shape = (*state.weights.shape, *self.shape)
         features = self._dynamics.features(state)
         assert features is not None
-        return np.array(np.broadcast_to(features, shape), np.float32)
+        return np.full(shape, features, np.float32)
 
 
 def make_observer(

@@ -180,7 +180,9 @@ def _describe_pressure(row: Any, shop: ShopView, outlook: Outlook, order: int) -
 
     A machine's overrun is the order's head, plus the work that follows there, beyond the shop's lower bound.
     """
-    row.overrun = row.paced_overrun = max(outlook.orders[order].finish - outlook.summary[0].bound, _MIN_OVERRUN)
+    row.overrun = row.paced_overrun = max(
+        outlook.orders[order].finish - outlook.summary[0].bound, _MIN_OVERRUN
+    )
     pressure = near_pressure = paced_pressure = _LOG_OFFSET
     for step in range(shop.begun[order] + 1, shop.length[order]):
         index, time = shop.route[order, step], shop.time[order, step]

@@ -59,7 +59,7 @@ class ByFeatures(RandomRequests):
     name = "by_features"
 
     def requests(self, env):
-        scores = (env.observations @ np.sin(np.arange(1.0, 17.0))).round(3)
+        scores = (env.observations @ np.sin(np.arange(len(FEATURES)) + 1.0)).round(3)
         return env.state.offer.most * (0.5 + np.arctan(scores) / np.pi)[..., None]
 
 
@@ -77,7 +77,7 @@ def test_a_machine_waits_for_a_winner_on_its_way(tmp_path):
         assert env.schedules[0].spans[:, 0].tolist() == starts
         (episode,) = results[-1].episodes
         assert (episode["gap"], episode["lost_share"]) == pytest.approx((gap, gap))
-    assert results[-1].gave_way[0] == pytest.approx([1 / 4, 0.0])
+    assert results[-1].gave_way[0] == pytest.approx([1 / 2, 0.0])
     # At time 1, b waits at the mill, and a will arrive at 2. The mean time is 2.
     seen = dict(zip(FEATURES, results[0].observations[0].T.tolist(), strict=True))
     assert seen["arrival"] == [0.5, 0.0]
@@ -87,6 +87,36 @@ def test_a_machine_waits_for_a_winner_on_its_way(tmp_path):
     assert seen["operations_left"] == pytest.approx([np.log(2), 0.0])
     assert seen["next_wait"] == [-0.5, 0.0]
     assert seen["rival_delay"] == pytest.approx([np.exp(-2 / 3) / 2, 0.25], rel=0.01)
+
+
+def test_orders_without_a_rival_need_no_auction_and_the_reward_comes_at_the_end(tmp_path):
+    orders = tmp_path / "orders.csv"
+    orders.write_text("order,machine,time\na,A,1\na,B,1\na,mill,1\na,A,1\nb,C,2\nb,mill,1\n")
+    env = started(orders)
+    env.whole_episodes = True
+    first = env.step(np.ones((1, 2, 1)))
+    assert env.state.world["clock"] == 2.0
+    assert not first.rewards.any()
+    last = env.step(np.ones((1, 2, 1)))
+    assert last.rewards.all()
+    assert env.schedules[0].spans[:, 0].tolist() == [0, 1, 2, 3, 0, 3]
+
+
+def test_the_order_that_feeds_the_bottleneck_has_the_pressure(tmp_path):
+    orders = tmp_path / "orders.csv"
+    rows = [
+        "a,saw,1",
+        "a,drill,1",
+        *(f"{order},{machine},1" for order in "bc" for machine in ("saw", "mill")),
+    ]
+    orders.write_text("\n".join(["order,machine,time", *rows, "d,saw,1", *["d,mill,1"] * 4]))
+    seen = dict(zip(FEATURES, started(orders).observations[0, :2].T.tolist(), strict=True))
+    # The bound is the mill's: 1 + 6. Both orders arrive at 1.3, ahead of half the work with the same head.
+    overruns = np.array([1.3 + 0.5 - 7.0, 1.3 + 4.5 - 7.0])
+    assert seen["overrun"] == pytest.approx([2.0 - 7.0, overruns[1]])
+    assert seen["pressure"] == pytest.approx(np.log(0.3 + np.exp(overruns / 1.5)))
+    for name in ("near_pressure", "paced_overrun", "paced_pressure", "paced_wait"):
+        assert seen[name][0] < seen[name][1]
 
 
 @pytest.mark.parametrize(("seed", "sigma"), [(0, 0.0), (1, 0.0), (2, 0.5), (3, 2.0)])
@@ -154,7 +184,7 @@ def test_features_do_not_depend_on_larger_shops_in_the_batch():
 @pytest.mark.parametrize("policy_class", [*JobShop.heuristics, ByFeatures])
 def test_nothing_sees_a_real_time_before_its_operation_ends(policy_class, monkeypatch):
     def play():
-        env, policy = started(shapes=[[6, 5]], sigma=0.5), policy_class()
+        env, policy = started(shapes=[[10, 6]], sigma=0.5), policy_class()
         policy.begin(env)
         steps = []
         for _ in range(env.episode_length):
@@ -176,7 +206,7 @@ def test_nothing_sees_a_real_time_before_its_operation_ends(policy_class, monkey
 def test_the_expected_time_is_the_mean_of_the_draws_that_last_longer():
     draws = events.draw_real_times(np.full(400_000, 10.0), 0.5, np.random.default_rng(0))
     elapsed = np.array([0.0, 8.0, 20.0])
-    expected = events.expected_time(np.full(3, 10.0), elapsed, 0.5)
+    expected = [events.expected_time(10.0, each, 0.5) for each in elapsed]
     assert expected[0] == 10.0
     assert expected == pytest.approx([draws[draws > each].mean() for each in elapsed], rel=0.01)
 
