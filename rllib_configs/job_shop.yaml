@@ -8,6 +8,7 @@ environment:
     kind: job_shop
     options:
       shapes: [[15, 15], [18, 15], [22, 12], [26, 10]]  # orders and machines; the tall one prepares for large shops
+      bottleneck_share: 0.2  # without such shops, the agents lose to a rule wherever one machine dominates
       evaluation:
         orders: builtin:job_shop/taillard.csv.gz
   mechanism: highest_bid
@@ -37,9 +38,9 @@ sizes:
   full:
     model: {hidden_sizes: [96, 48], learning_rate: 0.005}
     training:
-      num_episodes: 46080
+      num_episodes: 53760
       total_envs: 384
       batch_size: 16384
       num_epochs: 2
-      evaluation_interval: 12
+      evaluation_interval: 14
       evaluation_episodes: 384

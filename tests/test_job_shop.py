@@ -154,6 +154,7 @@ def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
         ("deploy --config job_shop --policy spt --steps 3 --schedule out.csv", "whole episode"),
         ("--config job_shop --training.algorithm PPO --environment.contention 1", "in a job shop"),
         ("evaluate --config job_shop --policy spt --data orders.csv --json ./orders.csv", "also an input"),
+        ("--config job_shop --environment.holding_cost 1", "in a job shop"),
         ("--config job_shop --data bad.csv", "bad.csv, line 3"),
         ("--config job_shop --environment.num_agents 7", "data decide"),
         ("--config job_shop --agents_per_actor 1", "needs --deploy"),

@@ -1,4 +1,4 @@
-"""Measure the job shop: Taillard's gaps, uncertain times, large shops and deployment.
+"""Measure the job shop: Taillard's gaps, uncertain times, bottlenecks, large shops and deployment.
 
 Run it with ``python experiments/benchmarks/job_shop.py [--only PART ...] [--seeds S ...] [--output DIR]
 [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the output folder, so the same
@@ -52,7 +52,7 @@ QUICK = (
 )
 FULL = ("--size", "full", "--training.evaluation_time_limit", "0")  # without the baselines
 CHAOS = ("--agents_per_actor", "5", "--interval", "0.1", "--chaos", "kill_agents=3,seed=1")
-PARTS = ("taillard", "full", "uncertain", "large", "deployed")
+PARTS = ("taillard", "full", "uncertain", "bottleneck", "large", "deployed")
 
 Result = dict[str, Any]
 
@@ -193,6 +193,27 @@ class Benchmark:
                 pace = np.mean([1e3 * each["seconds"] / each["operations"] for each in results[name]])
                 gap = by_shop[name].mean()
                 yield f"sigma {sigma}: {name:9} {gap:5.1f} %, agents' lead {lead}, {pace:.2f} ms per decision"
+
+    def bottleneck(self) -> Iterator[str]:
+        """Compare on new shops of 20 orders and 10 machines, one of which is slower."""
+        for factor in (2,) if self.quick else (2, 5, 10):
+            rng = np.random.default_rng(factor)
+            rows = (
+                f"{shop},{order},m{machine},{rng.integers(1, 100) * (1 if machine else factor)}\n"
+                for shop, order in np.ndindex(40, 20)
+                for machine in rng.permutation(10)
+            )
+            orders = self.output / f"bottleneck_{factor}.csv"
+            atomic_write_text(orders, "instance,order,machine,time\n" + "".join(rows))
+            ends = {
+                name: np.mean(
+                    [[*each["makespans"].values()] for each in self.play(name, 0.0, orders)], axis=0
+                )
+                for name in ("default", "untrained", "tabu", *RULES)
+            }
+            for name in ("untrained", min(RULES, key=lambda rule: ends[rule].mean()), "tabu"):
+                lead = interval(100.0 * (ends[name] / ends["default"] - 1.0))
+                yield f"{factor} times as slow: the agents' lead over {name} is {lead} %"
 
     def large(self) -> Iterator[str]:
         """Schedule one random shop with 20 machines, alone and by ``evaluate`` with all baselines."""

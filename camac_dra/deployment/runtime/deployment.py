@@ -32,6 +32,7 @@ from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, count
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, clear_market
+from camac_dra.environment.allocation.serving import load_compiled_loops
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.observations.slack import hide_price
@@ -164,6 +165,8 @@ class Deployment:
             default_agreement = agreement_for(coordination, env.config)
             env.agreement = None if policy.central else policy.agreement or default_agreement
         specs = [] if isinstance(policy, Heuristic) else self._host_specs(policy, coordination)
+        if env.config.has_indivisible_grants:
+            load_compiled_loops()
         self._start(specs, coordination.max_queue_size, say)
         self.telemetry = Telemetry(env.resource_ids, env.agent_ids, shadow=self.options.shadow)
         self._shortfalls = Shortfalls(names, env.resource_ids, env.constraints.groups)

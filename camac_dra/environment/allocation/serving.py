@@ -86,6 +86,7 @@ def _grant_in_turn(
     envs: np.ndarray,
     agents: np.ndarray,
 ) -> None:
+    """Fill ``grants`` (B, N, R), and subtract them from the capacity ``left`` (B, K, R)."""
     _, num_groups, num_resources = left.shape
     for turn, env in enumerate(envs):
         agent = agents[turn]
@@ -139,6 +140,12 @@ def _find_largest_shares(shares: FloatArray, requests: FloatArray, scale: FloatA
                 cell = env, agent, resource
                 if requests[cell] > 0.0 and scale[cell] > 0.0:
                     shares[env, agent] = max(shares[env, agent], requests[cell] / scale[cell])
+
+
+def load_compiled_loops() -> None:
+    """Load the machine code of `whole` and `highest_bid`, which would delay their first call by seconds."""
+    one = np.ones((1, 1, 1))
+    highest_bid(one, one, Groups.from_membership([[True]]))
 
 
 def in_whole_units(

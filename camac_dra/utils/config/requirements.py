@@ -26,7 +26,7 @@ MAX_SECONDS = 3600.0  # for an episode, or an iteration of training
 STACK = 8 * 2**20  # bytes that a thread reserves
 PROCESS = 200 * 2**20  # bytes of a process with torch and Ray that it shares with no other
 FIRST_USE = 40 * 2**20  # bytes of library code and buffers that any training loads after its imports
-NUMBA = 120 * 2**20  # bytes that a process loads for its first forecast
+NUMBA = 120 * 2**20  # bytes that a process loads for its first compiled loop
 CELL = 800  # bytes per agent and resource
 SLACK = 64  # further bytes for each step of patience
 AGENT = 600  # bytes for an agent's name and links
@@ -211,7 +211,7 @@ def estimate_training(
     learning = _learning_bytes(config, problem, fragments * fragment, rows) + fragments * seen + minibatch
     memory = (
         FIRST_USE
-        + NUMBA * config.environment.dynamics.has_price_trace
+        + NUMBA * (config.environment.dynamics.has_price_trace or config.environment.has_indivisible_grants)
         + stepping.memory
         + estimate_evaluation(config).memory
         + (0.0 if learners else learning)
@@ -221,7 +221,7 @@ def estimate_training(
     )
     if not on_cluster:
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
-        sampling += NUMBA * (config.model.bidding == "forecast")
+        sampling += NUMBA * (config.model.bidding == "forecast" or config.environment.has_indivisible_grants)
         memory += training.num_workers * sampling + learners * (learning + networks * weights * WEIGHT)
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
     return ResourceEstimate(

@@ -449,6 +449,11 @@ class EnvironmentConfig(ForeignProblem):
             index = _parse_index(self.agent_prefix, agent)
         return index if 0 <= index < self.num_agents else -1
 
+    @property
+    def has_indivisible_grants(self) -> bool:
+        """Whether whole requests or whole units are granted."""
+        return bool(self.whole_units) or self.mechanism in ("whole", "highest_bid")
+
     def resource_index(self, name: str) -> int:
         """Return the index of a resource, or -1 if there is no such resource."""
         names = self.resource_ids

@@ -39,10 +39,10 @@ class TabuPlanner(Heuristic):
     central = True
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Plan the shops."""
-        shop = self.field(env)
-        shop.min_bidders = 1
-        self._settings = shop.settings
+        """Plan the shops, and have every operation auctioned."""
+        dynamics = self.field(env)
+        dynamics.auction_lone_orders()
+        self._settings = dynamics.settings
         floor = env.state.world
         self._ranks = np.zeros(floor["route"].shape, np.int64)  # (B, N, L + 1) positions in the plan
         for index in range(env.num_envs):

@@ -21,6 +21,7 @@ from camac_dra.environment.scenarios.job_shop.instances import (
     batches_of,
     machine_names,
     random_shop,
+    with_bottleneck,
 )
 from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.environment.scenarios.manufacturing import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
@@ -35,12 +36,7 @@ from camac_dra.utils.shop import Schedule, Shop
 
 
 class JobShop(Dynamics):
-    """One agent per order and one resource per machine; the shops decide how many there are.
-
-    Attributes:
-        min_bidders: the size of the smallest auction after the first step. A planner that keeps machines idle
-            sets it to 1 after each reset, or an order without a rival would start at once.
-    """
+    """One agent per order and one resource per machine; the shops decide how many there are."""
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
@@ -88,39 +84,45 @@ class JobShop(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given; see `Settings.read`."""
         super().__init__(problem, constraints, num_envs)
-        problem.must_have("in a job shop", **AUCTION_RULES)
+        problem.must_have("in a job shop", holding_cost=0.0, **AUCTION_RULES)
         if problem.constraints != ConstraintsConfig():
             raise ConfigurationError(
                 "environment.constraints: must be empty in a job shop, where all orders share every machine"
             )
         self._file = self.settings.read()
         self._shops: list[Shop] = []  # of the running episodes
+        self._min_bidders = 2
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start the file's next shops, or random ones of each shape in turn."""
-        self.min_bidders = 2
+        self._min_bidders = 2
         self._shops = []
         real_times = []
         for number in range(episode * self.num_envs, (episode + 1) * self.num_envs):
             self._shops.append(shop := self._shop(number, rng))
             real_times.append(events.draw_real_times(shop.time, self.settings.sigma, rng))
         floor = events.open_floor(self._shops, real_times, self.num_agents, self.num_resources)
-        visits = np.zeros((self.num_envs, self.num_agents, self.num_resources))
-        for counts, shop in zip(visits, self._shops, strict=True):
+        operation_counts = np.zeros((self.num_envs, self.num_agents, self.num_resources))
+        for counts, shop in zip(operation_counts, self._shops, strict=True):
             np.add.at(counts, (shop.order, shop.machine), 1.0)
         mean = floor["mean"][:, None, None]
         return floor | {
             "best": np.array([shop.reference for shop in self._shops]),
             "relative_times": floor["times"] / mean,
             "relative_work": floor["work"] / mean,
-            "visits": visits,
+            "operation_counts": operation_counts,  # (B, N, M)
         }
 
     def _shop(self, number: int, rng: np.random.Generator) -> Shop:
         if self._file:
             return self._file[number % len(self._file)]
         orders, machines = self.settings.shapes[number % len(self.settings.shapes)]
-        return random_shop(f"random_{number}", orders, machines, rng)
+        shop = random_shop(f"random_{number}", orders, machines, rng)
+        return with_bottleneck(shop, rng) if rng.random() < self.settings.bottleneck_share else shop
+
+    def auction_lone_orders(self) -> None:
+        """Until the next reset, make an order without a rival bid too, so that a planner can hold it back."""
+        self._min_bidders = 1
 
     def draw(self, rng: np.random.Generator, time: int) -> None:
         """Return None: the real times are drawn at reset."""
@@ -140,13 +142,13 @@ class JobShop(Dynamics):
         when the shop is done, so that every decision's return depends on the makespan alone.
         """
         winners = world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT)
-        after = events.run_to_next_auction(world, winners, self.settings.sigma, self.min_bidders)
+        after = events.run_to_next_auction(world, winners, self.settings.sigma, self._min_bidders)
         finished = np.flatnonzero(world["bidding"].any(axis=1) & ~after["bidding"].any(axis=1))
         nothing = np.zeros(grants.shape)
         if not len(finished):
             return after, Outcome(nothing, nothing, nothing, nothing)
         served, lost = np.zeros((2, *grants.shape))
-        served[finished] = world["visits"][finished]
+        served[finished] = world["operation_counts"][finished]
         lost[finished] = served[finished] * self.figures(after)["gap"][finished, None, None]
         return after, Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
 

@@ -85,8 +85,8 @@ def open_floor(
 def run_to_next_auction(floor: World, winners: np.ndarray, sigma: float, min_bidders: int) -> World:
     """Give the ``winners`` (B, N) their machines, and return the floor at the next auction, or at the end.
 
-    With ``min_bidders`` 2, an order without a rival starts at once; with 1, it has to bid. Any winners lead
-    to a complete schedule.
+    With ``min_bidders`` 2, an order without a rival starts at once; with 1, it has to bid. The winners must
+    be bidders, at most one per machine. Even without any, the shop advances.
     """
     floor = floor | {name: floor[name].copy() for name in _CHANGING}
     auctions = np.empty(floor["free"].shape[1], _AUCTION)
@@ -168,8 +168,8 @@ def _open_auctions(floor: _Floor, env: int, auctions: Any, min_bidders: int) -> 
         for order, machine in enumerate(floor.machine[env]):
             if floor.bidding[env, order] and auctions[machine].num_bidders < min_bidders:
                 _start(floor, env, order)
-                has_started = True  # so it may bid for its following machine
-        if not has_started:
+                has_started = True
+        if not has_started:  # else those orders may now bid for their following machines
             return True
     return False
 

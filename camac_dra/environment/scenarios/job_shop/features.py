@@ -36,12 +36,12 @@ FEATURES = {
     "slack": "how much earlier it could finish than the longest order",
     "next_wait": "its expected wait at the machine after this one",
     "feeds_loaded": "how soon it brings work to heavily loaded machines with short queues",
-    "overrun": "how far past the lower bound a later machine would run, from the order's arrival on",
-    "pressure": "its work at later machines, weighted steeply by those overruns",
+    "overrun": "how far past the lower bound the order would end, or the work behind it at a later machine",
+    "pressure": "its work at later machines, weighted steeply by their overruns, on a logarithmic scale",
     "near_pressure": "the same, weighted more gently, and mostly for its next few machines",
     "paced_overrun": "the overrun if the other orders advance at an even pace, to end at the lower bound",
     "paced_pressure": "the near pressure at that pace",
-    "paced_wait": "its waits at the next few machines, if all orders take their turns at that pace",
+    "paced_wait": "its waits at the next few machines at that pace, on a logarithmic scale",
     "final_jam": "the congestion at the machines near the end of its route",
     "worst_clash": "how much a loss worsens its worst clashes with critical orders at later machines",
     "total_clash": "how much a loss adds to the waits in all of those clashes",
@@ -54,7 +54,7 @@ _MIN_OVERRUN = -10.0
 _MAX_OVERRUN = 4.0
 _OVERRUN_SCALE = 3.0  # the overrun over which pressure grows by a factor of e
 _HEAD_STRETCH = 1.3  # orders wait on their way, so they arrive later than their heads say
-_LOG_OFFSET = 0.3
+_LOG_OFFSET = 0.3  # added to a sum before its logarithm is taken
 _CLASH_MARGIN = 2.0  # a clash counts if it brings an order's finish this close to the longest order's
 
 
@@ -178,7 +178,8 @@ def _describe_order(row: Any, shop: ShopView, outlook: Outlook, order: int) -> N
 def _describe_pressure(row: Any, shop: ShopView, outlook: Outlook, order: int) -> None:
     """Set the features on the later machines that will end late if the order arrives late.
 
-    A machine's overrun is the order's head, plus the work that follows there, beyond the shop's lower bound.
+    A machine's overrun is the order's stretched head, plus the work with later heads and the machine's tail,
+    minus the shop's lower bound. The paced overrun counts the work with later paced times instead.
     """
     row.overrun = row.paced_overrun = max(
         outlook.orders[order].finish - outlook.summary[0].bound, _MIN_OVERRUN
@@ -236,10 +237,10 @@ def _describe_clashes(row: Any, shop: ShopView, outlook: Outlook, order: int, co
     is_quickest = _end(shop, order) == contest.earliest_end
     delay = (contest.second_end if is_quickest else contest.earliest_end) - shop.arrival[order]
     for step in range(shop.begun[order] + 1, shop.length[order]):
-        overrun_won, waits_won = _clashes(shop, outlook, order, step, 0.0)
-        overrun_lost, waits_lost = _clashes(shop, outlook, order, step, delay)
+        excess_won, waits_won = _clashes(shop, outlook, order, step, 0.0)
+        excess_lost, waits_lost = _clashes(shop, outlook, order, step, delay)
         lead = _lead(shop, order, step)
-        row.worst_clash += (overrun_lost**2 - overrun_won**2) * decay(lead / FAR)
+        row.worst_clash += (excess_lost**2 - excess_won**2) * decay(lead / FAR)
         row.total_clash += (waits_lost - waits_won) * decay(lead / NEAR)
 
 
@@ -247,7 +248,7 @@ def _describe_clashes(row: Any, shop: ShopView, outlook: Outlook, order: int, co
 def _clashes(shop: ShopView, outlook: Outlook, order: int, step: int, delay: float) -> tuple[float, float]:
     """Pair a delayed operation with each critical visit to its machine, in the better of the two sequences.
 
-    Returns the worst pair's overrun of the longest order, and the sum of the pairs' waits.
+    Returns the worst pair's excess over the longest order, and the sum of the pairs' waits.
     """
     index = shop.route[order, step]
     head = outlook.orders[order].finish - shop.work[order, step] + delay

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from itertools import groupby
 from typing import Annotated
 
@@ -16,6 +17,7 @@ from camac_dra.utils.schema.base import Count, CountOrZero, Place, Section, Text
 from camac_dra.utils.shop import Shop
 
 MAX_SIGMA = 2.0
+_SLOWDOWNS = (1.5, 5.0)  # the range of the factor on a bottleneck's times
 _MAX_BATCH_CELLS = 50_000  # operations, or pairs of an order and a machine, in one batch of shops
 
 Shape = Annotated[list[Count], Field(min_length=2, max_length=2)]
@@ -32,6 +34,12 @@ class Settings(Section):
     )
     shapes: list[Shape] = Field(
         [[15, 10]], description="List the [orders, machines] of the random shops.", min_length=1
+    )
+    bottleneck_share: float = Field(
+        0.0,
+        description="Give this share of the random shops one machine that is much slower.",
+        ge=0.0,
+        le=1.0,
     )
     sigma: float = Field(
         0.0,
@@ -78,6 +86,12 @@ def random_shop(name: str, num_orders: int, num_machines: int, rng: np.random.Ge
         machine=rng.random((num_orders, num_machines)).argsort(axis=1).ravel(),
         time=rng.integers(1, MAX_DURATION + 1, num_orders * num_machines).astype(float),
     )
+
+
+def with_bottleneck(shop: Shop, rng: np.random.Generator) -> Shop:
+    """Return ``shop`` with longer times at one random machine. Whole times stay whole."""
+    is_slow = shop.machine == rng.integers(len(shop.machines))
+    return replace(shop, time=np.where(is_slow, np.ceil(shop.time * rng.uniform(*_SLOWDOWNS)), shop.time))
 
 
 def machine_names(count: int) -> tuple[str, ...]:

@@ -211,6 +211,16 @@ def test_the_expected_time_is_the_mean_of_the_draws_that_last_longer():
     assert expected == pytest.approx([draws[draws > each].mean() for each in elapsed], rel=0.01)
 
 
+@pytest.mark.parametrize("share", [0.0, 0.3, 1.0])
+def test_a_share_of_the_random_shops_has_one_slow_machine(share):
+    env = VectorEnvironment(problem(shapes=[[30, 3]], bottleneck_share=share), 200)
+    env.reset(0)
+    floor = env.state.world
+    slow = [len({*route[times > 99]}) for route, times in zip(floor["route"], floor["times"], strict=True)]
+    assert max(slow) <= 1
+    assert np.mean(slow) == pytest.approx(share, rel=0.25)
+
+
 def test_replanning_shortens_schedules_under_uncertain_times():
     fixed, replanned = (
         evaluate(baselines.TabuPlanner(), problem(shapes=[[10, 6]], sigma=0.5, replanning_moves=moves), 20, 0)
