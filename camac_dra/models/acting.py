@@ -12,7 +12,7 @@ import torch
 from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
-from camac_dra.models.distributions import ActionDistribution, ScoreHead
+from camac_dra.models.distributions import ActionDistribution
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
     EntityScaler,
@@ -198,8 +198,6 @@ class JointPolicy:
         valid = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
         if action_mode == SAMPLED:
             return head.to_environment(self._sample_actions(inputs, agents, valid))
-        if isinstance(head, ScoreHead) and valid is None:  # its outputs are the actions
-            return head.to_environment(inputs)
         best = self._distribution(inputs.flatten(0, 1), valid).mode()
         return head.to_environment(best.unflatten(0, inputs.shape[:2]))
 

@@ -327,7 +327,7 @@ class ScoreHead(DeterministicHead):
 
         Rounding keeps equal observations tied in batches of any size. A sigmoid would tie all large scores.
         """
-        scores = actions.numpy().astype(np.float64).round(_SCORE_DECIMALS)
+        scores = np.round(actions.numpy().astype(np.float64), _SCORE_DECIMALS)
         return (0.75 + np.arctan(scores / _SCORE_RANGE) / (2.0 * np.pi)).astype(np.float32)
 
 
