@@ -48,15 +48,11 @@ SHORT_RUN = ["--training.num_episodes", "2", "--quiet"]
 
 
 def commands(text: str) -> list[list[str]]:
-    """Return the arguments of each ``camac_dra.run`` command in code blocks and inline code."""
-    blocks = re.findall(r"```bash\n(.*?)```", text, re.DOTALL)
-    sentences = re.findall(
-        r"`(python -m camac_dra\.run[^`]*)`", re.sub(r"```.*?```", "", text, flags=re.DOTALL)
-    )
-    lines = [
-        *"".join(blocks).replace("\\\n", "").splitlines(),
-        *(text.replace("\n", " ") for text in sentences),
-    ]
+    """Return the arguments of each ``camac_dra.run`` command in blocks and inline code, in reading order."""
+    snippets = re.findall(r"```bash\n(.*?)```|```.*?```|`(python -m camac_dra\.run[^`]*)`", text, re.DOTALL)
+    lines = []
+    for block, inline in snippets:
+        lines += block.replace("\\\n", "").splitlines() or [inline.replace("\n", " ")]
     called = [shlex.split(line, comments=True) for line in lines if "-m camac_dra.run " in line]
     called = [shlex.split(words[-1]) if words[:2] == ["ray", "exec"] else words for words in called]
     return [words[words.index("camac_dra.run") + 1 :] for words in called]
@@ -154,7 +150,7 @@ def folder_with_fake_slurm(tmp_path: Path) -> Iterator[None]:
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 @pytest.mark.usefixtures("folder_with_fake_slurm")
 def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: Path) -> None:
-    """Run the README's commands, and then the first deployments of the operators' pages."""
+    """Run the README's commands, and the first deployments of the operators' pages."""
     times = [f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00" for hour in range(240)]
     rows = [
         f"{time},{team},{1 + (hour + shift) % 24}"
@@ -168,21 +164,22 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
 
     (tmp_path / "orders.csv").write_text("order,machine,time\n1,saw,12\n1,mill,30\n2,mill,8\n")
-    job_shop = "--config job_shop --training.total_envs 8 --training.evaluation_episodes 1"
-    assert main([*job_shop.split(), *SHORT_RUN]) == 0
 
     def trained() -> Path:
         return max(path.parent for path in Path("runs").glob("*/checkpoints"))
 
     holding = [words for words in commands(TEXTS["docs/holding.md"]) if words[0] == "deploy"]
     done = []
-    for words in [*commands(TEXTS["README.md"]), *holding[:2], commands(TEXTS["docs/deployment.md"])[0]]:
+    main_job, *others = commands(TEXTS["README.md"])
+    main_job += ["--training.total_envs", "8", "--training.evaluation_episodes", "1"]
+    for_any_run, with_protocol, *_ = commands(TEXTS["docs/deployment.md"])
+    for words in [main_job, for_any_run, *others, *holding[:2], with_protocol]:
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
         if "slurm:" in words:  # it would poll until it is stopped
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["evaluate", "init", "--config", "plan", "plan", "deploy", "deploy", "deploy"]
+    assert done == ["--config", "deploy", "evaluate", "init", "--config", "plan", "plan", *["deploy"] * 3]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 
