@@ -21,6 +21,7 @@ from camac_dra.deployment.runtime import agent_process
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.telemetry import format_summary
+from camac_dra.environment.allocation import serving
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
@@ -269,6 +270,14 @@ def test_plant_that_returns_none_raises_a_plant_error() -> None:
         pytest.raises(PlantError, match="the plant's return value must be an Effect, got None"),
     ):
         deployment.run(3)
+
+
+@pytest.mark.parametrize(("mechanism", "is_compiled"), [("whole", True), ("proportional", False)])
+def test_compiled_mechanisms_load_before_the_first_decision(mechanism, is_compiled, monkeypatch):
+    attributes = vars(serving._grant_in_turn)
+    monkeypatch.delitem(attributes, "dispatcher", raising=False)
+    with deploy(make_config().with_value("environment.mechanism", mechanism), FairShare()):
+        assert ("dispatcher" in attributes) == is_compiled
 
 
 @pytest.mark.slow
