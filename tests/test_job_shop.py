@@ -12,16 +12,19 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models import load_policy
 from camac_dra.run import main
+from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 SHORT = (
-    "--config job_shop --environment.dynamics.options.shapes [[6,4],[5,5]] "
+    "--config job_shop "
     "--environment.dynamics.options.tabu_moves 5000 --training.total_envs 32 --training.batch_size 256 "
     "--training.evaluation_episodes 4 --training.evaluation_interval 1 --training.name run"
 ).split()
+OPTIONS = "--environment.dynamics.options"
 
 
 def command(*words):
@@ -34,7 +37,8 @@ def command(*words):
 @pytest.fixture(scope="module")
 def trained(ray_session, tmp_path_factory):
     folder = tmp_path_factory.mktemp("job_shop")
-    return folder / "run", command(*SHORT, "--deploy", "--training.num_episodes", 320, "--storage", folder)
+    shops = (f"{OPTIONS}.shapes", "[[6,4],[5,5]]", "--training.num_episodes", 320)
+    return folder / "run", command(*SHORT, *shops, "--deploy", "--storage", folder)
 
 
 @pytest.fixture
@@ -70,6 +74,20 @@ def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
     checked = checked_makespans(root / "camac_dra/environment/data/job_shop/taillard.csv.gz", schedule)
     assert checked["trained"] == {shop["name"]: shop["makespans"]["trained"] for shop in stored["instances"]}
     assert read_rows(run / "deployed" / "schedule.csv") == read_rows(schedule)[:225]
+
+
+def test_the_untrained_agents_are_those_at_step_zero(trained):
+    policy = load_policy(trained[0])
+    start = EventAccumulator(str(trained[0])).Reload().Scalars("0_overview/0_gap")[0]
+    untrained = task_for(policy.config).untrained(policy)
+    assert held_out_measures(policy.config, untrained)["gap"] == pytest.approx(start.value)
+
+
+def test_random_shops_can_replace_the_published_ones(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    shops = f"{OPTIONS}.evaluation.orders null {OPTIONS}.shapes [[3,2]] --episodes 2"
+    command(*f"evaluate --config job_shop --policy spt --heuristics none {shops} --schedule out.csv".split())
+    assert len(read_rows(tmp_path / "out.csv")) == 2 * 3 * 2
 
 
 @pytest.mark.parametrize("size", [None, "full"])
@@ -151,6 +169,9 @@ def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
             "evaluate --config job_shop --policy spt --environment.dynamics.options.orders orders.csv",
             "no effect",
         ),
+        (f"evaluate --config job_shop --policy spt {OPTIONS}.shapes [[3,3]]", "no effect"),
+        (f"--config job_shop {OPTIONS}.evaluation.shapes [[3,3]]", "no effect"),
+        (f"--config job_shop --data orders.csv {OPTIONS}.bottleneck_share 1", "no effect"),
         ("deploy --config job_shop --policy spt --steps 3 --schedule out.csv", "whole episode"),
         ("--config job_shop --training.algorithm PPO --environment.contention 1", "in a job shop"),
         ("evaluate --config job_shop --policy spt --data orders.csv --json ./orders.csv", "also an input"),

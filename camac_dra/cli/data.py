@@ -37,6 +37,7 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
 
     chosen = config if path is None else _select_file(config, path, overrides, trains=trains)
     played = chosen if trains else chosen.held_out()
+    _refuse_unused_options(chosen, overrides, trains=trains)
     if not dynamics_class(config.environment).data_sizes(played.environment):
         return chosen
     fitted = fit_run_to_data(played)
@@ -49,6 +50,21 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
                 f"with --data, and filter the test data under {_TEST_OPTIONS}"
             )
     return fitted if trains else chosen
+
+
+def _refuse_unused_options(config: Config, overrides: Mapping[str, Any], *, trains: bool) -> None:
+    from camac_dra.environment.dynamics_api import dynamics_class
+
+    problem = config.environment
+    dynamics = dynamics_class(problem)
+    for name in dynamics.unused_options(problem.held_out()):
+        is_trained_with = trains and name not in dynamics.unused_options(problem)
+        for section in (_TEST_OPTIONS,) if is_trained_with else (_TEST_OPTIONS, _OPTIONS):
+            if f"{section}.{name}" in overrides:
+                raise ConfigurationError(
+                    f"--{section}.{name}: would have no effect, because the data come from a file. Remove "
+                    f"it, or set the file to null under {_TEST_OPTIONS}"
+                )
 
 
 def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, trains: bool) -> Config:

@@ -115,6 +115,11 @@ class Dynamics(ABC):
         """Return the options that select a ``--data`` file, and its number of episodes, if supported."""
         return None
 
+    @classmethod
+    def unused_options(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
+        """Return the options that have no effect on the selected data. The command line refuses them."""
+        return ()
+
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start a new episode in every environment, and return the scenario's initial state.

@@ -40,12 +40,19 @@ class PolicyJob:
 
 
 def with_starting_weights(policy: RequestPolicy) -> RequestPolicy | None:
-    """Return trained agents' networks as a new learner with their seed builds them; None for a heuristic."""
+    """Return trained agents' networks as their trainer builds them from their seed; None for a heuristic."""
+    import torch
+
     from camac_dra.models.acting import JointPolicy
+    from camac_dra.models.factory import make_actor
     from camac_dra.training.algorithms.learner import learner_class_for
 
     if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
         return None
     config = policy.config.with_value("training.num_gpus", 0.0)
+    if config.training.trainer == "rllib":
+        with torch.random.fork_rng(devices=[]):  # RLlib's learner draws from the global generator
+            torch.default_generator.manual_seed(config.training.seed)
+            return JointPolicy([make_actor(config, policy.team) for _ in policy.actors], policy.team, config)
     learner = learner_class_for(config)(config, policy.team)
     return JointPolicy(list(learner.policies.values()), policy.team, config)

@@ -151,7 +151,7 @@ class ScheduleComparison(Comparison):
             headings,
             cells,
             self._subject.name,
-            descriptions | {UNTRAINED: "the same network with random weights", "random": "random bids"},
+            descriptions | {UNTRAINED: "the agents before training", "random": "random bids"},
             [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
         )
         meaning = "The makespan is the time at which the last order is done. A smaller gap is better."

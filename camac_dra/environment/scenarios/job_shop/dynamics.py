@@ -81,6 +81,11 @@ class JobShop(Dynamics):
         """Select all shops of a file."""
         return {"orders": path, "instances": None}, len(Settings(orders=path).read())
 
+    @classmethod
+    def unused_options(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
+        """Return the options of random shops, if a file replaces them."""
+        return () if cls.options_of(problem).orders is None else ("shapes", "bottleneck_share")
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given; see `Settings.read`."""
         super().__init__(problem, constraints, num_envs)

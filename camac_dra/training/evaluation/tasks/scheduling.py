@@ -57,7 +57,7 @@ class SchedulingTask(AllocationTask):
         return [job for job in super().baseline_jobs(heuristics) if job != OPTIMUM]
 
     def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
-        """Return the agents with random weights."""
+        """Return the agents with their starting weights."""
         return with_starting_weights(policy)
 
     def _comparison_factory(
