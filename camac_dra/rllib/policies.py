@@ -98,6 +98,8 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     config = _make_checkpoint_config(
         problem, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
     )
+    if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
+        config = config.with_value("training.seed", int(algorithm.config.seed))
     steps = algorithm.metrics.peek((ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME), default=0)
     checkpoint = Checkpoint(
         weights=weights,

@@ -30,6 +30,7 @@ from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.learners import minibatches
 from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -120,7 +121,8 @@ def test_minibatches_hold_whole_conflicts():
 
 def test_a_users_network_learns_from_python_and_is_saved(ray_cluster, tmp_path):
     config = configured(shop(), 64).rl_module(rl_module_spec=network_spec(type=Linear))
-    algorithm = config.evaluation(evaluation_interval=8, evaluation_duration=1).build_algo()
+    algorithm = config.debugging(seed=7).evaluation(evaluation_interval=8, evaluation_duration=1).build_algo()
+    start = next(algorithm.get_module("shared").actor.parameters()).clone()
     results = [algorithm.train() for _ in range(8)]
     samples = algorithm.env_runner.sample(num_episodes=256)
     save_policies(algorithm, tmp_path / "saved")
@@ -130,6 +132,7 @@ def test_a_users_network_learns_from_python_and_is_saved(ray_cluster, tmp_path):
     assert 0.0 < first["conflicts"]["rate"] < 1.0
     policy = load_policy(tmp_path / "saved", trust=True)
     assert evaluate(policy, policy.config, 100, 0).means()["gap"] < 0.15  # random bids: 0.3
+    assert torch.equal(next(with_starting_weights(policy).actors[0].parameters()), start)
 
     # The conflict resolver picks the favourite as often as the distribution says.
     scores, lower, won = (
