@@ -90,6 +90,18 @@ def test_random_shops_can_replace_the_published_ones(tmp_path, monkeypatch):
     assert len(read_rows(tmp_path / "out.csv")) == 2 * 3 * 2
 
 
+@pytest.mark.parametrize(
+    ("name", "value"), [("evaluation.instances", "[b]"), ("evaluation", "{instances: [b]}")]
+)
+def test_a_filter_applies_to_the_data_and_a_tie_names_every_winner(name, value, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "orders.csv").write_text("instance,order,machine,time\na,1,saw,3\nb,1,saw,4\n")
+    words = "evaluate --config job_shop --policy spt --heuristics fifo --data orders.csv --schedule out.csv"
+    command(*words.split(), f"{OPTIONS}.{name}", value)
+    assert {row["instance"] for row in read_rows(tmp_path / "out.csv")} == {"b"}
+    assert "by spt, fifo" in next(tmp_path.glob("runs/*/report.html")).read_text("utf-8")
+
+
 @pytest.mark.parametrize("size", [None, "full"])
 def test_the_shipped_runs_validate_at_least_ten_times(size):
     training = build_config("job_shop", size=size).training
@@ -130,8 +142,13 @@ def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, order
         4,
     )
     assert re.search(r"Fallbacks: \d+ dead.* 1 deaths", screen)
-    assert "Got least" not in screen
-    assert list(checked_makespans(orders, schedule)["trained"]) == ["s0"]
+    assert not re.search("Got least|Fairness", screen)
+    ((shop, makespan),) = checked_makespans(orders, schedule)["trained"].items()
+    assert shop == "s0"
+    assert f"Makespan: {makespan:.10g} " in screen
+    report = max(trained[0].glob("deployed_*/report.html")).read_text("utf-8")
+    assert f"is done at {makespan:.10g}." in report
+    assert "deployed: makespan" in report
 
 
 def test_a_run_on_own_orders_resumes_with_a_remote_runner_and_two_learners(ray_cluster, orders, tmp_path):
@@ -149,6 +166,7 @@ def test_a_run_on_own_orders_resumes_with_a_remote_runner_and_two_learners(ray_c
     for data in (moved, awkward_orders(orders, 1)):
         screen = command("evaluate", "--checkpoint", tmp_path / "run", "--data", data, "--heuristics", "none")
         assert not re.search("not seen|Not held out", screen)
+        assert "may be training data" in screen
 
 
 def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
@@ -172,6 +190,15 @@ def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
         (f"evaluate --config job_shop --policy spt {OPTIONS}.shapes [[3,3]]", "no effect"),
         (f"--config job_shop {OPTIONS}.evaluation.shapes [[3,3]]", "no effect"),
         (f"--config job_shop --data orders.csv {OPTIONS}.bottleneck_share 1", "no effect"),
+        (
+            f'evaluate --config job_shop --policy spt {OPTIONS} {{"orders":"orders.csv","shapes":[[3,3]]}}',
+            "no effect",
+        ),
+        (
+            f'validate --config job_shop --data orders.csv {OPTIONS}.evaluation {{"orders":"bad.csv"}}',
+            "no effect",
+        ),
+        ("deploy --config job_shop --policy spt --shadow", "would discard the bids"),
         ("deploy --config job_shop --policy spt --steps 3 --schedule out.csv", "whole episode"),
         ("--config job_shop --training.algorithm PPO --environment.contention 1", "in a job shop"),
         ("evaluate --config job_shop --policy spt --data orders.csv --json ./orders.csv", "also an input"),

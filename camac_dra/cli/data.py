@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
 from camac_dra.utils.command_line import path_option
@@ -35,16 +35,16 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     """
     from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 
-    chosen = config if path is None else _select_file(config, path, overrides, trains=trains)
+    settings = list(_single_settings(overrides))
+    chosen = config if path is None else _select_file(config, path, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
-    _refuse_unused_options(chosen, overrides, trains=trains)
+    _refuse_unused_options(chosen, settings, trains=trains)
     if not dynamics_class(config.environment).data_sizes(played.environment):
         return chosen
     fitted = fit_run_to_data(played)
-    for setting in overrides:
+    for setting in settings:
         used = chosen if setting.startswith(_TEST_OPTIONS) else fitted
-        is_section = f"{_TEST_OPTIONS}.".startswith(f"{setting}.")
-        if not is_section and used.value_at(setting) != config.value_at(setting):
+        if used.value_at(setting) != config.value_at(setting):
             raise ConfigurationError(
                 f"--{setting}: would have no effect, because the scenario's data decide it. Select the data "
                 f"with --data, and filter the test data under {_TEST_OPTIONS}"
@@ -52,7 +52,16 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     return fitted if trains else chosen
 
 
-def _refuse_unused_options(config: Config, overrides: Mapping[str, Any], *, trains: bool) -> None:
+def _single_settings(overrides: Mapping[str, Any]) -> Iterator[str]:
+    """Yield the overrides' dotted names. A section that holds the scenario's options yields its entries."""
+    for setting, value in overrides.items():
+        if not f"{_TEST_OPTIONS}.".startswith(f"{setting}."):
+            yield setting
+        elif isinstance(value, Mapping):
+            yield from _single_settings({f"{setting}.{name}": entry for name, entry in value.items()})
+
+
+def _refuse_unused_options(config: Config, settings: Collection[str], *, trains: bool) -> None:
     from camac_dra.environment.dynamics_api import dynamics_class
 
     problem = config.environment
@@ -60,14 +69,14 @@ def _refuse_unused_options(config: Config, overrides: Mapping[str, Any], *, trai
     for name in dynamics.unused_options(problem.held_out()):
         is_trained_with = trains and name not in dynamics.unused_options(problem)
         for section in (_TEST_OPTIONS,) if is_trained_with else (_TEST_OPTIONS, _OPTIONS):
-            if f"{section}.{name}" in overrides:
+            if f"{section}.{name}" in settings:
                 raise ConfigurationError(
-                    f"--{section}.{name}: would have no effect, because the data come from a file. Remove "
-                    f"it, or set the file to null under {_TEST_OPTIONS}"
+                    f"--{section}.{name}: would have no effect, because it describes generated data. Remove "
+                    f"it, or the file that --data or {_TEST_OPTIONS} selects"
                 )
 
 
-def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, trains: bool) -> Config:
+def _select_file(config: Config, path: str, settings: Collection[str], *, trains: bool) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
     problem = config.environment
@@ -82,14 +91,14 @@ def _select_file(config: Config, path: str, overrides: Mapping[str, Any], *, tra
 
     def select(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
         """Apply the selection, but keep a filter, such as instances, that the command line sets."""
-        given = {name: options[name] for name in chosen if f"{prefix}.{name}" in overrides}
+        given = {name: options[name] for name in chosen if f"{prefix}.{name}" in settings}
         return {**options, **chosen, **{name: value for name, value in given.items() if not chosen[name]}}
 
     options = select(problem.dynamics.options, _OPTIONS) if trains else dict(problem.dynamics.options)
     options["evaluation"] = select(options.get("evaluation", {}), _TEST_OPTIONS)
     episodes = "training.evaluation_episodes"
     config = config.with_value(_OPTIONS, options)
-    return config if episodes in overrides else config.with_value(episodes, num_episodes)
+    return config if episodes in settings else config.with_value(episodes, num_episodes)
 
 
 def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:

@@ -90,6 +90,11 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         FleetError: agents do not start.
     """
     check_deployable(config)
+    if request.options.shadow and dynamics_class(config.environment).makes_schedules:
+        raise ConfigurationError(
+            "--shadow: would discard the bids, so the schedule would not be the policy's. Omit it: without "
+            "--plant, no real system is changed"
+        )
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)

@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.deployment.runtime.telemetry import Summary, format_summary, summary_lines
+from camac_dra.deployment.runtime.telemetry import Summary, format_lines, summary_lines
+from camac_dra.training.evaluation.schedules import gantt_chart
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,
@@ -23,6 +24,7 @@ from camac_dra.utils.reporting.page import (
 from camac_dra.utils.shop import Schedule
 
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
+_ALLOCATION_LINES = ("Reward", "Fairness", "Conflicts", "Agreement", "Episodes")  # a makespan replaces them
 
 
 @dataclass(frozen=True)
@@ -76,11 +78,17 @@ class Deployed:
 
     def text(self) -> str:
         """Return the summary as text for the terminal."""
-        lines = [format_summary(self.summary)]
+        problems = [f"Problem:     {problem}" for problem in self.problem_lines()]
+        return "\n".join([format_lines(self._lines()), *problems])
+
+    def _lines(self) -> dict[str, str]:
+        lines = summary_lines(self.summary)
         if self.learned is not None:
-            lines.append(f"Learning:    {self.learned.text()}")
-        lines += [f"Problem:     {problem}" for problem in self.problem_lines()]
-        return "\n".join(lines)
+            lines["Learning"] = self.learned.text()
+        if self.schedule is None:
+            return lines
+        runtime = {label: text for label, text in lines.items() if label not in _ALLOCATION_LINES}
+        return {"Makespan": f"{self.schedule.makespan:.10g}", **runtime}
 
     def problem_lines(self) -> list[str]:
         """Return each error from the agents or the plant, with its count."""
@@ -88,10 +96,8 @@ class Deployed:
 
     def metrics_table(self) -> PageTable:
         """Return the summary as a table for a report."""
-        lines = summary_lines(self.summary)
+        lines = self._lines()
         lines.pop("Estimate", None)  # a report leads with it
-        if self.learned is not None:
-            lines["Learning"] = self.learned.text()
         return PageTable("Totals over all decisions", ("metric", "value"), [*lines.items()])
 
     def section(self) -> PageSection:
@@ -110,7 +116,7 @@ class Deployed:
         repeat the run.
         """
         summary = self.summary
-        lines = summary_lines(summary)
+        lines = self._lines()
         answer = f"The agents made {summary.decisions:,} decisions."
         lead = "No real system was changed." if self.simulated else "The grants were applied to the plant."
         if estimate := lines.get("Estimate"):
@@ -131,20 +137,28 @@ class Deployed:
                 "Some agents gave no usable answer in time, so fallback requests were used: "
                 f"{lines['Fallbacks']}."
             )
-        facts = [
-            (f"{1e3 * summary.latency_p99:.0f} ms", "decision latency (99th percentile)"),
-            (f"{100 * summary.conflict_rate:.0f} %", "of decisions had requests above the capacity"),
-            (f"{summary.over_capacity}", "decisions had grants above the capacity"),
-        ]
-        backlog = {name: sum(by_agent.values()) for name, by_agent in summary.waiting.items()}
-        scarcest = sorted(backlog, key=lambda name: -backlog[name] / max(summary.applied[name], 1e-12))
-        sections = [
-            self._resource_section(name, index) for index, name in enumerate(scarcest[:MAX_REPORT_RESOURCES])
-        ]
+        facts = [(f"{1e3 * summary.latency_p99:.0f} ms", "decision latency (99th percentile)")]
+        if self.schedule is None:
+            conflicts = f"{100 * summary.conflict_rate:.0f} %"
+            facts.append((conflicts, "of decisions had requests above the capacity"))
+            sections = self._resource_sections()
+        else:
+            answer = f"The shop {self.schedule.shop.name} is done at {lines['Makespan']}."
+            sections = [PageSection("The schedule", gantt=gantt_chart({"deployed": self.schedule}))]
+        facts.append((f"{summary.over_capacity}", "decisions had grants above the capacity"))
         sections.append(PageSection("All metrics", table=self.metrics_table()))
         subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
         finding = Finding(subject, [answer], lead, cautions, facts, sections)
         return Page([finding], (), {"Command used for this run:": [again]}, configuration)
+
+    def _resource_sections(self) -> list[PageSection]:
+        """Return the sections of the scarcest resources."""
+        summary = self.summary
+        backlog = {name: sum(by_agent.values()) for name, by_agent in summary.waiting.items()}
+        scarcest = sorted(backlog, key=lambda name: -backlog[name] / max(summary.applied[name], 1e-12))
+        return [
+            self._resource_section(name, index) for index, name in enumerate(scarcest[:MAX_REPORT_RESOURCES])
+        ]
 
     def _resource_section(self, name: str, index: int) -> PageSection:
         """Return the report section for one resource, which shows each agent's grants and backlog.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
 from typing import Any
 
@@ -274,10 +274,12 @@ def _format_on_time(share: float) -> str:
 
 def format_summary(summary: Summary) -> str:
     """Return the summary as text."""
-    return "\n".join(
-        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13)
-        for name, text in summary_lines(summary).items()
-    )
+    return format_lines(summary_lines(summary))
+
+
+def format_lines(lines: Mapping[str, str]) -> str:
+    """Return texts beside their labels, in two columns."""
+    return "\n".join(f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in lines.items())
 
 
 def _percentile(values: Collection[float], percent: float) -> float:

@@ -151,13 +151,13 @@ class ScheduleComparison(Comparison):
             headings,
             cells,
             self._subject.name,
-            descriptions | {UNTRAINED: "the agents before training", "random": "random bids"},
+            descriptions
+            | {UNTRAINED: "the same network with random starting weights", "random": "random bids"},
             [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
         )
         meaning = "The makespan is the time at which the last order is done. A smaller gap is better."
-        return PageSection(
-            f"The smallest gap is {_format_gap(rows[-1])}, by {rows[-1].name}", [meaning], table=table
-        )
+        best = ", ".join(row.name for row in rows if _gap(row) == _gap(rows[-1]))
+        return PageSection(f"The smallest gap is {_format_gap(rows[-1])}, by {best}", [meaning], table=table)
 
     def _title(self) -> str:
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
@@ -175,6 +175,8 @@ class ScheduleComparison(Comparison):
     def _caveats(self) -> Iterator[str]:
         if self.num_trained_on and is_trained(self._subject):
             yield f"Not held out: the agents were trained on {self.num_trained_on} of these shops."
+        if self.num_trained_on is None and is_trained(self._subject):
+            yield "These shops may be training data: the training file is gone or has changed."
         if self.gap_reference != "best_known" and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
         if self.sigma:
