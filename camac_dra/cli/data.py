@@ -35,7 +35,7 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     """
     from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 
-    settings = list(_single_settings(overrides))
+    settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
@@ -52,13 +52,13 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     return fitted if trains else chosen
 
 
-def _single_settings(overrides: Mapping[str, Any]) -> Iterator[str]:
+def _dotted_names(overrides: Mapping[str, Any]) -> Iterator[str]:
     """Yield the overrides' dotted names. A section that holds the scenario's options yields its entries."""
     for setting, value in overrides.items():
         if not f"{_TEST_OPTIONS}.".startswith(f"{setting}."):
             yield setting
         elif isinstance(value, Mapping):
-            yield from _single_settings({f"{setting}.{name}": entry for name, entry in value.items()})
+            yield from _dotted_names({f"{setting}.{name}": entry for name, entry in value.items()})
 
 
 def _refuse_unused_options(config: Config, settings: Collection[str], *, trains: bool) -> None:

@@ -84,17 +84,12 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     Ctrl-C, SIGTERM and SIGHUP stop the loop after the current decision, without waiting for a hung plant.
 
     Raises:
-        CapabilityError: the environment is third-party, or the agents cannot learn online.
+        CapabilityError: the environment is third-party, or the agents do not support the requested mode.
         CheckpointError: the checkpoint has no policy, or the policy does not match the problem.
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
-    check_deployable(config)
-    if request.options.shadow and dynamics_class(config.environment).makes_schedules:
-        raise ConfigurationError(
-            "--shadow: would discard the bids, so the schedule would not be the policy's. Omit it: without "
-            "--plant, no real system is changed"
-        )
+    check_deployable(config, shadow=request.options.shadow)
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
@@ -127,33 +122,39 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             )
         )
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
-        ends_early = request.steps is None and plant.env.dynamics.makes_schedules
-        say(f"Making {'at most ' * ends_early}{steps} decision{'s' * (steps > 1)}")
         grants: list[np.ndarray] = []
         if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
-            deployment.run(steps, lambda: bool(stop or (ends_early and plant.env.schedules)))
+            _make_decisions(deployment, request, steps, stop, say)
         except PlantError as error:
             failures.append(error)
         summary = deployment.summary()
-    learned = None
-    if learning is not None:
-        saved = None if learning.folder is None else str(learning.folder)
-        learned = LearningResult(learning.updates, learning.accepted, saved)
-    failure = next(iter(failures), None)
-    simulated = request.plant is None
     return Deployed(
         summary,
         stop.signal_number,
         deployment.problems,
-        failure,
-        report.figures,
-        simulated,
-        learned,
-        grants,
-        next(iter(plant.env.schedules), None),
+        failure=next(iter(failures), None),
+        figures=report.figures,
+        simulated=request.plant is None,
+        learned=None if learning is None else _learning_result(learning),
+        grants=grants,
+        schedule=next(iter(plant.env.schedules), None),
     )
+
+
+def _make_decisions(
+    deployment: Deployment, request: Request, steps: int, stop: StopRequest, say: Callable[[str], None]
+) -> None:
+    """Make up to ``steps`` decisions. Unless the request sets their number, a finished shop ends them."""
+    env = deployment.plant.env
+    ends_early = request.steps is None and env.dynamics.makes_schedules
+    say(f"Making {'at most ' * ends_early}{steps} decision{'s' * (steps > 1)}")
+    deployment.run(steps, lambda: bool(stop or (ends_early and env.schedules)))
+
+
+def _learning_result(store: LearningStore) -> LearningResult:
+    return LearningResult(store.updates, store.accepted, None if store.folder is None else str(store.folder))
 
 
 def _deployed_problem(config: Config) -> EnvironmentConfig:
@@ -163,13 +164,18 @@ def _deployed_problem(config: Config) -> EnvironmentConfig:
     return fit_to_data(problem)
 
 
-def check_deployable(config: Config) -> None:
-    """Raise `CapabilityError` if the configured agents cannot run as actors."""
+def check_deployable(config: Config, *, shadow: bool = False) -> None:
+    """Raise `CapabilityError` if the configured agents cannot run as actors, or not in ``shadow`` mode."""
     if config.environment.factory is not None:
         raise CapabilityError(
             "environment.factory: deploy supports only the built-in allocation environment, got "
             f"{config.environment.factory!r}. To run the policy elsewhere, call "
             "camac_dra.models.load_policy(checkpoint).act(observation, agent)"
+        )
+    if shadow and dynamics_class(config.environment).makes_schedules:
+        raise CapabilityError(
+            "--shadow: would discard the bids, so the schedule would not be the policy's. Omit it: without "
+            "--plant, no real system is changed"
         )
 
 
