@@ -13,7 +13,6 @@ Axes, always in this order: B parallel environments, G cards, N agents (hosts), 
 
 from __future__ import annotations
 
-from abc import abstractmethod
 from collections.abc import Sequence
 from typing import ClassVar, Literal
 
@@ -24,6 +23,23 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.scenarios.cloud_baselines import (
+    CARDS,
+    CORES,
+    CORES_LEFT,
+    FEATURES,
+    GPUS_LEFT,
+    STARVED,
+    SUPPLY,
+    USABLE,
+    USE,
+    BestFit,
+    CoreAwareFragmentation,
+    DotProduct,
+    FirstFit,
+    FragmentationGradient,
+    LevelledFragmentation,
+)
 from camac_dra.environment.scenarios.cloud_workload import (
     CPU,
     MEMORY,
@@ -38,122 +54,13 @@ from camac_dra.environment.scenarios.cloud_workload import (
     sample_indices,
     shuffled_indices,
 )
-from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-# The size of the largest host in the published cluster, which scales the scores.
-CORES = 128.0
-CARDS = 8.0
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
-FEATURES = (  # state of the host after placing the pod
-    "usable",  # change in the GPUs usable by typical pods, plus the pod's own GPUs
-    "cores",  # remaining cores, relative to the largest host
-    "gpus",  # remaining GPUs, relative to the largest host
-    "starved",  # increase in idle GPUs that lack the typical number of cores
-    "supply",  # cores per idle GPU, relative to the typical ratio
-    "use",  # share of the idle GPUs usable by typical pods
-)
-USABLE, CORES_LEFT, GPUS_LEFT, STARVED, SUPPLY, USE = range(len(FEATURES))
 MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
-
-
-class _ScoringScheduler(Heuristic):
-    """Base class for schedulers that give each pod to the host with the highest score, as Kubernetes does.
-
-    Scores are integers from 0 to 100, and each host submits its score as a bid. Ties go to the host with the
-    lowest index. This tie-breaking rule strongly affects the schedulers' performance.
-    """
-
-    @abstractmethod
-    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return each host's score (B, N) in [0, 1] for the arriving pod; the highest score wins the pod.
-
-        ``host_features`` is (B, N, X).
-        """
-
-    def points(self, offer: Offer) -> np.ndarray:
-        """Return integer scores (B, N) from 0 to 100."""
-        assert offer.features is not None
-        return np.floor(100.0 * self.score(offer, offer.features) + 1e-9)  # 50, not 49.999
-
-    def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return each host's bid as a request (B, N, R) that grows with the host's score."""
-        self.field(env)
-        offer = env.state.offer
-        return offer.most * ((self.points(offer) + 1.0) / 101.0)[..., None]
-
-
-class FirstFit(_ScoringScheduler):
-    """Picks the first host with room."""
-
-    name = "first_fit"
-    description = "the first host that has room"
-
-    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return the same score for every host."""
-        return np.zeros(host_features.shape[:2])
-
-
-class BestFit(_ScoringScheduler):
-    """A scheduler that picks the host with the least capacity left after placing the pod.
-
-    CPU cores and GPUs count equally towards that capacity.
-    """
-
-    name = "best_fit"
-    description = "the host with the least capacity left after placing the pod"
-
-    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return scores that favour the hosts that would be fullest after taking the pod.
-
-        The score is ``1 - (c + g) / 2``, where ``c`` and ``g`` are the shares of cores and GPUs left free.
-        """
-        return 1.0 - (host_features[..., CORES_LEFT] + host_features[..., GPUS_LEFT]) / 2.0
-
-
-class DotProduct(_ScoringScheduler):
-    """Picks the host whose free resources have the smallest dot product with the pod's demand.
-
-    From Grandl et al., "Multi-resource packing for cluster schedulers", SIGCOMM 2014, as implemented in the
-    published simulator.
-    """
-
-    name = "dot_product"
-    description = "the host whose free resources are least like the pod's demand"
-
-    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return the score ``1 - d / 2`` for each host.
-
-        Here ``d`` is the dot product of the pod's demand and the host's free resources.
-        """
-        assert offer.capacity is not None
-        cores = offer.capacity[..., 0] / CORES  # (B, 1) the pod's demand
-        gpus = offer.capacity[..., 2] / CARDS  # (B, 1)
-        return (
-            1.0
-            - (
-                (host_features[..., CORES_LEFT] + cores) * cores
-                + (host_features[..., GPUS_LEFT] + gpus) * gpus
-            )
-            / 2.0
-        )
-
-
-class FragmentationGradient(_ScoringScheduler):
-    """Fragmentation gradient descent (Weng et al. 2023): picks the host whose fragmentation grows least."""
-
-    name = "fgd"
-    description = "the host whose GPU fragmentation increases least"
-
-    def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return the sigmoid of the amount by which the pod would reduce each host's GPU fragmentation.
-
-        This is the score defined by Weng et al. (2023).
-        """
-        return 1.0 / (1.0 + np.exp(-host_features[..., USABLE]))
 
 
 class Cloud(Dynamics):
@@ -202,7 +109,14 @@ class Cloud(Dynamics):
         )
         repair: Count = Field(50, description="Set the number of steps that a host is down after a failure.")
 
-    heuristics: ClassVar[tuple[type[Heuristic], ...]] = (FirstFit, BestFit, DotProduct, FragmentationGradient)
+    heuristics: ClassVar[tuple[type[Heuristic], ...]] = (
+        FirstFit,
+        BestFit,
+        DotProduct,
+        FragmentationGradient,
+        CoreAwareFragmentation,
+        LevelledFragmentation,
+    )
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the host file and the pod file."""

@@ -25,6 +25,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
+from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -115,6 +116,29 @@ class PowerOfTwo(LeastLoaded):
         return np.where(ticket <= np.sort(ticket, axis=2)[..., 1:2], load, np.inf)
 
 
+class BestResponse(Heuristic):
+    """Moves to the server with the lowest cost of upload and congestion, the sooner the more that saves.
+
+    A user reads only its own features. The constants were tuned on training episodes.
+    """
+
+    name = "best_response"
+    description = "a user moves to the server with the lowest cost of upload and congestion"
+    softness = 0.2
+    switch_rate = 0.5  # probability of a move, per unit of saving
+    min_saving = 0.013  # as a fraction of a task's value
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Return requests (B, N, R)."""
+        edge = self.field(env)
+        distance, _, was_used, _, own_load, load, lot, in_range = np.moveaxis(edge.features(env.state), 3, 0)
+        task_value = env.config.mean_weight * (1.0 + env.config.loss_cost)
+        upload_cost = edge.settings.upload_cost * distance / task_value
+        cost = np.where(in_range > 0.0, upload_cost + congestion_toll(load, own_load, self.softness), np.inf)
+        min_gain = self.min_saving + lot[..., 0] / self.switch_rate
+        return env.requests_from_actions(damped_choice(-cost, was_used > 0.0, min_gain))
+
+
 class Edge(Dynamics):
     """N users and R servers. An action sends a user's whole demand to one of its L nearest servers.
 
@@ -154,7 +178,7 @@ class Edge(Dynamics):
             if self.users is not None and self.sites is None:
                 yield "sites", "is required when users is set"
 
-    heuristics = (Nearest, LeastLoaded, PowerOfTwo)
+    heuristics = (Nearest, LeastLoaded, PowerOfTwo, BestResponse)
     num_features = 8
     num_choices = 6
 

@@ -24,6 +24,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
+from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -100,6 +101,36 @@ class SlottedAloha(_ChannelRule):
         return self._rng.integers(1, channels + 1, (batch_size, nodes)) * sends
 
 
+class BestResponse(Heuristic):
+    """Moves to the channel that delivers most after a congestion toll, the sooner the more that gains.
+
+    A node reads only its own features. It requests a quarter of the channel, or half if it stays and there is
+    room. The constants were tuned on training episodes with 4 and with 16 channels.
+    """
+
+    name = "best_response"
+    description = "a node moves to the channel that delivers most after a congestion toll"
+    softness = 0.32
+    switch_rate = 0.5  # probability of a move, per unit of gain; with 1, nodes herd on 16 channels
+    tie_noise = 0.01
+    max_load = 0.7  # up to which a node requests half of a channel
+    urgency = 0.6  # the increase in `max_load` at a full buffer and battery
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Return requests (B, N, R)."""
+        features = self.field(env).features(env.state)
+        silence, quarters, halves = np.split(features, [1, 1 + env.num_resources], axis=2)
+        *_, queue, charge, switch_lot, _ = np.moveaxis(silence[:, :, 0], 2, 0)  # (B, N) each
+        airtime, delivery, _, was_used, _, load, _, _, lot, _ = np.moveaxis(quarters, 3, 0)  # (B, N, R) each
+        values = delivery - congestion_toll(load, airtime, self.softness) + self.tie_noise * lot
+        channel = damped_choice(values, was_used > 0.0, switch_lot / self.switch_rate)
+
+        half = np.take_along_axis(halves, channel[..., None, None], axis=2)[:, :, 0]
+        _, _, _, stays, _, load_with_half, *_ = np.moveaxis(half, 2, 0)
+        takes_half = (stays > 0.0) & (load_with_half <= self.max_load + self.urgency * queue * charge)
+        return env.requests_from_actions(1 + channel + env.num_resources * takes_half)
+
+
 class MaxWeight(Heuristic):
     """A central scheduler that gives airtime first to nodes with long queues and reliable channels.
 
@@ -165,7 +196,7 @@ class Iot(Dynamics):
             "'dst', 'channel' (11 to 26) and 'pdr' (packet delivery ratio). If null, the links are sampled.",
         )
 
-    heuristics = (RoundRobin, BestChannel, SlottedAloha, MaxWeight)
+    heuristics = (RoundRobin, BestChannel, SlottedAloha, BestResponse, MaxWeight)
     num_features = 10
     num_choices = 1 + len(AIRTIME_SHARES) * len(CHANNELS)
 

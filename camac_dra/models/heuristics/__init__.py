@@ -8,6 +8,7 @@ from types import MappingProxyType
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic, RequestPolicy
 from camac_dra.models.heuristics.market_planner import MarketPlanner
+from camac_dra.models.heuristics.neighbour_rules import NearestLevel, Proportional
 from camac_dra.models.heuristics.planners import CentralMyopic, RecedingHorizon
 from camac_dra.models.heuristics.price_rules import CheapHours, PriceRank
 from camac_dra.models.heuristics.rules import (
@@ -30,6 +31,8 @@ _CLASSES: tuple[type[Heuristic], ...] = (
     AIMD,
     TunedAIMD,
     CongestionPrice,
+    NearestLevel,
+    Proportional,
     GreedyAgreed,
     MarketPlanner,
     CentralMyopic,
