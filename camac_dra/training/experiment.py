@@ -319,7 +319,7 @@ class Experiment:
         if verdicts := comparison.verdicts:
             write_verdicts(verdicts, self.run.path)
             steps = [0, self.algorithm.counters.env_steps]
-            rivals = [verdict.rival for verdict in verdicts]
+            rivals = [verdict.baseline for verdict in verdicts]
             write_references(self.loop.task, rivals, self.run.path, steps, background)
         return comparison
 

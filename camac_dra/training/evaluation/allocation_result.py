@@ -18,7 +18,14 @@ from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.savings import AGENTS, Savings
-from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict, deploy_advice, ranking_heading
+from camac_dra.training.evaluation.verdict import (
+    NEGLIGIBLE_SHARE,
+    UNTRAINED,
+    UNTRAINED_HEADLINE,
+    Verdict,
+    deploy_advice,
+    ranking_heading,
+)
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
@@ -65,15 +72,24 @@ class Comparison(ComparisonResult):
         rules = [row for row in others if row.name not in AGENTS]
         return best_simple_rule(rules) if rules else None
 
+    @property
+    def has_shares(self) -> bool:
+        """Whether results are shown as shares of the optimum, which must be known and positive for that."""
+        return next(iter(self.rows.values())).share_of_oracle is not None
+
     @cached_property
     def verdict(self) -> Verdict | None:
-        """The verdict against the best simple rule, or None if there are no baselines."""
+        """The verdict against the best simple rule and the untrained agents; None without baselines."""
         run = self.run if is_trained(next(iter(self.rows.values()))) else None
         return self._decide([name for name in self.left_out if name not in AGENTS], run)
 
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         if (rival := self.simple_rule) is None:
             return None
+        control = self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
+        return self._against(rival, left_out, run).controlled_by(control)
+
+    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         first = next(iter(self.rows.values()))
         leads = np.subtract(first.scores, rival.scores)
         optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
@@ -119,7 +135,7 @@ class Comparison(ComparisonResult):
         If the scenario defines its own metrics, those are shown instead.
         """
         scenario_metrics = next(iter(self.rows.values())).figures
-        result_heading = "earned" if self.reference.optimum is None else "of optimum [95 %]"
+        result_heading = "of optimum [95 %]" if self.has_shares else "earned"
         headings = ["policy", "decides", result_heading]
         headings += [name.replace("_", " ") for name in scenario_metrics] or [
             "served",
@@ -199,7 +215,7 @@ def notes(comparison: Comparison) -> str:
     """
     lines = [describe_optimum(comparison.reference)]
     definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
-    if any(row.interval is not None for row in comparison.rows.values()):
+    if comparison.has_shares and any(row.interval is not None for row in comparison.rows.values()):
         definitions.append(_INTERVAL_NOTE)
     if not next(iter(comparison.rows.values())).figures:
         definitions.append(COLUMN_NOTES)
@@ -245,7 +261,7 @@ def answer(comparison: Comparison) -> str:
     result = f"{subject} {format_result(row)} {scale}"
     if comparison.verdict is None:
         return f"{result}."
-    rival = comparison.rows[comparison.verdict.rival]
+    rival = comparison.rows[comparison.verdict.baseline]
     rule = f"the best {'simple' if is_trained(row) else 'other'} rule ({rival.name}: {rival.description})"
     return f"{result}, against {format_result(rival)} for {rule}. {comparison.verdict.text()}"
 
@@ -254,7 +270,7 @@ def advice(comparison: Comparison) -> list[str]:
     """Return advice for the user if trained agents do not beat their rival."""
     row = next(iter(comparison.rows.values()))
     verdict = comparison.verdict
-    if verdict is None or verdict.outcome == "win" or not is_trained(row):
+    if verdict is None or verdict.outcome == "win" or verdict.beaten or not is_trained(row):
         return []
     baseline = comparison.rows[verdict.rival]
     if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
@@ -317,6 +333,8 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
     result = f"{subject} {format_result(row)}{' per episode' if row.share_of_oracle is None else ''}."
     if verdict is None:
         return [result]
+    if verdict.beaten:
+        return [result, UNTRAINED_HEADLINE]
     if verdict.outcome == "tie":
         return [result, verdict.tie_headline("a simple rule")]
     rival_result = format_result(comparison.rows[verdict.rival])
@@ -351,7 +369,8 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
         zip(comparison.rows.values(), cells, strict=True), key=lambda pair: -pair[0].measures["efficiency"]
     )
     unknown = comparison.reference.unknown_because
-    text = [f"The optimum is not known: {unknown}" if unknown else _CHART_NOTE]
+    scale = _CHART_NOTE if comparison.has_shares else describe_optimum(comparison.reference)
+    text = [f"The optimum is not known: {unknown}" if unknown else scale]
     return PageSection(
         ranking_heading(comparison.verdict),
         [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
@@ -364,7 +383,7 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
             [
                 make_dot_entry(
                     row.measures["efficiency"] if row.share_of_oracle is None else row.share_of_oracle,
-                    () if row.interval is None else (row.interval.low, row.interval.high),
+                    (row.interval.low, row.interval.high) if row.interval and comparison.has_shares else (),
                     is_main_series=row is evaluated,
                 )
                 for row, _ in rows

@@ -25,7 +25,9 @@ from camac_dra.training.evaluation.foreign import (
     run_baseline,
     run_policy,
 )
+from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
+from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -278,6 +280,8 @@ def compare_sides(
         policy.name: play_sides(plain, RandomPolicy(), problem, episodes, seed),
         **baselines_against_random(problem, episodes, seed),
     }
+    if (untrained := with_starting_weights(policy)) is not None:
+        against_random[UNTRAINED] = play_sides(untrained, RandomPolicy(), problem, episodes, seed)
     return CompetitiveComparison(**vars(comparison), against_random=against_random)
 
 

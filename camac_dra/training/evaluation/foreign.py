@@ -12,7 +12,7 @@ import operator
 import zlib
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any, Protocol
 
@@ -26,7 +26,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
-from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
@@ -298,7 +298,7 @@ _BOOTSTRAP_SEED = 0
 
 @dataclass(frozen=True)
 class ForeignComparison(ComparisonResult):
-    """Results in a third-party environment: the trained policy first, then the baselines."""
+    """Results in a third-party environment: the trained policy, the baselines, the untrained policy."""
 
     rows: list[EpisodeReturns]
     num_episodes: int
@@ -307,10 +307,11 @@ class ForeignComparison(ComparisonResult):
 
     @cached_property
     def verdict(self) -> Verdict:
-        """The verdict against the baseline with the highest mean score."""
+        """The verdict against the baseline with the highest mean score, and the untrained agents."""
         (subject, scores), *others = self.scores()
-        rival, rival_scores = max(others, key=lambda other: other[1].mean())
-        return Verdict.of(subject, rival, scores - rival_scores)
+        verdicts = {name: Verdict.of(subject, name, scores - theirs) for name, theirs in others}
+        control = verdicts.pop(UNTRAINED, None)
+        return min(verdicts.values(), key=lambda verdict: verdict.lead).controlled_by(control)
 
     def scores(self) -> list[tuple[str, np.ndarray]]:
         """Return each policy's name and its return per agent (E,), the trained policy first."""
@@ -370,7 +371,7 @@ class ForeignComparison(ComparisonResult):
         """Rank the policies by their return per agent."""
         trained, *others = self.rows
         verdict = self.verdict
-        best = next(row for row in others if row.name == verdict.rival)
+        best = next(row for row in others if row.name == verdict.baseline)
         trained_return = trained.per_agent.mean()
         best_return = best.per_agent.mean()
         headings, rows = self.cells()
@@ -385,7 +386,9 @@ class ForeignComparison(ComparisonResult):
             f"{title}: {self.num_episodes} test episodes, not seen in training",
             [
                 f"Trained agents earn {trained_return:.4g}.",
-                f"The {best.name} baseline {relation} {best_return:.4g}.",
+                UNTRAINED_HEADLINE
+                if verdict.beaten
+                else f"The {best.name} baseline {relation} {best_return:.4g}.",
             ],
             f"The trained agents earn {trained_return:.4g} each per episode, "
             f"against {best_return:.4g} for {best.name}.",
@@ -396,19 +399,26 @@ class ForeignComparison(ComparisonResult):
 
 
 def compare_foreign(
-    policy: JointPolicy, problem: EnvironmentConfig, episodes: int, seed: int
+    policy: JointPolicy,
+    problem: EnvironmentConfig,
+    episodes: int,
+    seed: int,
+    untrained: JointPolicy | None = None,
 ) -> ForeignComparison:
-    """Compare the policy with random actions and the baselines of ``problem``, on the same episodes.
+    """Compare the policy with random actions, the baselines and ``untrained`` agents, on the same episodes.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.
     """
-    expect_stages(2)
+    expect_stages(2 + (untrained is not None))
     begin_stage("baselines")
     others = run_foreign_baselines(problem, episodes, seed)
     factory = ForeignFactory.of(problem)
     begin_stage(policy.name)
     trained = run_policy(policy, factory, episodes, seed)
+    if untrained is not None:
+        begin_stage(UNTRAINED)
+        others.append(replace(run_policy(untrained, factory, episodes, seed), name=UNTRAINED))
     if not factory.batched and not _is_repeatable(factory, seed):
         warn_once(
             f"environment.factory: {problem.factory} gives different episodes for the same seed and actions, "

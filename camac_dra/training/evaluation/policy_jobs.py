@@ -2,12 +2,18 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
+from typing import TYPE_CHECKING, TypeGuard
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
+from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
 from camac_dra.utils.schema import Config
+
+if TYPE_CHECKING:
+    from camac_dra.models.acting import JointPolicy
 
 
 @dataclass(frozen=True)
@@ -19,7 +25,7 @@ class PolicyJob:
     checkpoint: Path | None = field(default=None, compare=False)  # the policy, for another process
 
     def run(self, config: Config, policy: RequestPolicy | None = None) -> EvaluationResult:
-        """Evaluate ``policy``, or else the checkpoint.
+        """Evaluate ``policy``, or else the checkpoint. Untrained agents count in their better action mode.
 
         Raises:
             OutOfTimeError: the active time limit is exceeded.
@@ -29,17 +35,36 @@ class PolicyJob:
         if policy is None:
             assert self.checkpoint is not None
             policy = load_policy(self.checkpoint)
-        if self.untrained:
-            policy = with_starting_weights(policy) or policy
         held_out = config.held_out()
         if self.price_published is not None:
             options = {**held_out.environment.dynamics.options, "price_published": self.price_published}
             held_out = held_out.with_value("environment.dynamics.options", options)
         training = config.training
-        return evaluate(policy, held_out, training.evaluation_episodes, training.evaluation_seed)
+        play = partial(
+            evaluate,
+            config=held_out,
+            num_episodes=training.evaluation_episodes,
+            seed=training.evaluation_seed,
+        )
+        untrained = with_starting_weights(policy) if self.untrained else None
+        if untrained is None:
+            return play(policy)
+        results = []
+        for mode in untrained.action_modes:
+            untrained.action_mode = mode
+            results.append(play(untrained))
+        best = max(results, key=lambda result: result.efficiency.mean())
+        return replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION)
 
 
-def with_starting_weights(policy: RequestPolicy) -> RequestPolicy | None:
+def has_starting_weights(policy: object) -> TypeGuard[JointPolicy]:
+    """Return whether ``policy`` consists of trained agents whose configuration is known."""
+    from camac_dra.models.acting import JointPolicy
+
+    return isinstance(policy, JointPolicy) and policy.config is not None and policy.team is not None
+
+
+def with_starting_weights(policy: RequestPolicy) -> JointPolicy | None:
     """Return trained agents' networks as their trainer builds them from their seed; None for a heuristic."""
     import torch
 
@@ -47,8 +72,10 @@ def with_starting_weights(policy: RequestPolicy) -> RequestPolicy | None:
     from camac_dra.models.factory import make_actor
     from camac_dra.training.algorithms.learner import learner_class_for
 
-    if not isinstance(policy, JointPolicy) or policy.config is None or policy.team is None:
+    if not has_starting_weights(policy):
         return None
+    assert policy.config is not None
+    assert policy.team is not None
     config = policy.config.with_value("training.num_gpus", 0.0)
     if config.training.trainer == "rllib":
         with torch.random.fork_rng(devices=[]):  # RLlib's learner draws from the global generator

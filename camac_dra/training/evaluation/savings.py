@@ -16,12 +16,11 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.ledger import Ledger, strongest
-from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
-UNTRAINED = "untrained"
-AGENTS = (UNTRAINED, TRAINED, LEARNING)  # never rivals
+AGENTS = (UNTRAINED, TRAINED, LEARNING)  # never baselines
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
 _MIN_DAYS = 2  # for a breakdown by day
@@ -168,13 +167,17 @@ class Savings:
         if rival is None:
             return None
         missing = [name for name in PRICE_HEURISTICS if name not in self.rows]
+        control = self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
+        return self._against(rival, list(dict.fromkeys([*left_out, *missing])), run).controlled_by(control)
+
+    def _against(self, rival: Saving, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         return Verdict.of(
             self.subject.name,
             rival.name,
             *self._sample_leads(rival),
             optimum=self.rows[OPTIMUM].gain if OPTIMUM in self.rows else 0.0,
             tolerance=self.tolerance,
-            left_out=list(dict.fromkeys([*left_out, *missing])),
+            left_out=left_out,
             run=run,
         )
 

@@ -13,7 +13,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import LEARNING, TRAINED, UNTRAINED, Saving, Savings
+from camac_dra.training.evaluation.savings import LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.savings_text import (
     cells,
     conclusion,
@@ -27,7 +27,7 @@ from camac_dra.training.evaluation.savings_text import (
     price_label,
     price_name,
 )
-from camac_dra.training.evaluation.verdict import Verdict, ranking_heading
+from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict, ranking_heading
 from camac_dra.utils.reporting.page import (
     Curves,
     Line,
@@ -58,6 +58,8 @@ def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
     result = f"{subject}: {cost_change(row)}."
     if verdict is None:
         return [result]
+    if verdict.beaten:
+        return [result, UNTRAINED_HEADLINE]
     if verdict.outcome == "win":
         return [result, f"No {'rule or planner' if verdict.beats_all else 'rule tried here'} does as well."]
     rivals = {savings.at_once.name: "running at once", TracePlanner.name: "a central planner"}

@@ -12,8 +12,8 @@ from datetime import datetime
 from rich.table import Table
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import AGENTS, LEARNING, TRAINED, UNTRAINED, Saving, Savings
-from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.evaluation.savings import AGENTS, LEARNING, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
 from camac_dra.utils.reporting.progress import make_result_table
 
 _BOOKING_NOTE = (
@@ -186,7 +186,7 @@ def conclusion(savings: Savings, verdict: Verdict | None) -> list[str]:
     if not math.isnan(row.share):
         result += (
             f" That is {percent(row.share)} of the optimum's saving, against "
-            f"{percent(savings.rows[verdict.rival].share)} for the best rival, {verdict.rival}."
+            f"{percent(savings.rows[verdict.baseline].share)} for the best rival, {verdict.baseline}."
         )
     paragraphs = [result, verdict.text()]
     if is_agents(row) and verdict.outcome == "tie" and verdict.rival == TracePlanner.name:

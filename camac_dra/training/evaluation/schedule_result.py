@@ -14,7 +14,7 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.allocation_result import Comparison, is_trained, remarks
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
-from camac_dra.training.evaluation.savings import AGENTS, UNTRAINED
+from camac_dra.training.evaluation.savings import AGENTS
 from camac_dra.training.evaluation.schedules import gantt_chart
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
@@ -70,10 +70,7 @@ class ScheduleComparison(Comparison):
         rows = [row for row in others if row.name not in AGENTS and (row.decides == "centrally") == central]
         return min(rows, key=_gap, default=None)
 
-    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
-        return None if self.simple_rule is None else self._against(self.simple_rule, left_out)
-
-    def _against(self, rival: Row, left_out: Sequence[str] = ()) -> Verdict:
+    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         pairs = zip(self.schedules[rival.name], self.schedules[self._subject.name], strict=True)
         leads = np.array([theirs.gap - ours.gap for theirs, ours in pairs])
         return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0, left_out=left_out)
@@ -124,12 +121,12 @@ class ScheduleComparison(Comparison):
 
     def chart(self) -> Gantt:
         """Return the first shop's Gantt chart, for the evaluated policy and its rivals."""
-        names = [self._subject.name, *(verdict.rival for verdict in self.verdicts)]
+        names = [self._subject.name, *(verdict.baseline for verdict in self.verdicts)]
         return gantt_chart({name: self.schedules[name][0] for name in names})
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Rank the policies, and draw the first shop's schedules."""
-        rows = [self._subject, *(self.rows[verdict.rival] for verdict in self.verdicts)]
+        rows = [self._subject, *(self.rows[verdict.baseline] for verdict in self.verdicts)]
         first = self.schedules[self._subject.name][0]
         heading = f"The first shop, {first.shop.name}, is done at {_format_time(first.makespan)}"
         finding = Finding(
@@ -151,8 +148,7 @@ class ScheduleComparison(Comparison):
             headings,
             cells,
             self._subject.name,
-            descriptions
-            | {UNTRAINED: "the same network with random starting weights", "random": "random bids"},
+            descriptions | {"random": "random bids"},
             [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
         )
         meaning = "The makespan is the time at which the last order is done. A smaller gap is better."

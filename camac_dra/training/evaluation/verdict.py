@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal
 
 import numpy as np
@@ -15,7 +15,10 @@ import numpy as np
 from camac_dra.utils import shell
 from camac_dra.utils.reporting.statistics import LEVEL
 
+UNTRAINED = "untrained"  # the row of the evaluated agents with their starting weights
 NEGLIGIBLE_SHARE = 0.005  # of the optimum; a smaller lead is a tie, however consistent it is
+UNTRAINED_DESCRIPTION = "the same agents with their starting weights"
+UNTRAINED_HEADLINE = "They do not beat untrained agents."
 _MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
 _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"
@@ -38,6 +41,7 @@ class Verdict:
     num_samples: int
     left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover
     run: str | None  # the run from which the rival can be deployed, if any
+    beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
 
     @classmethod
     def of(
@@ -60,7 +64,7 @@ class Verdict:
         lead = float(leads.mean())
         margin = _margin_of_error(leads)
         outcome: Outcome = "tie"
-        if abs(lead) > max(margin or 0.0, NEGLIGIBLE_SHARE * optimum, tolerance):
+        if abs(lead) > max(margin or 0.0, NEGLIGIBLE_SHARE * abs(optimum), tolerance):
             outcome = "win" if lead > 0.0 else "loss"
         unit, scale = (_POINTS, 100.0 / optimum) if optimum > tolerance else ("per episode", 1.0)
         return cls(
@@ -75,6 +79,20 @@ class Verdict:
             left_out=tuple(left_out),
             run=run,
         )
+
+    def controlled_by(self, control: Verdict | None) -> Verdict:
+        """Return this verdict, unless it is a win that the ``control`` against `UNTRAINED` does not confirm.
+
+        The ``control`` then takes its place: a lead that the starting weights have too was not learned.
+        """
+        if control is None or self.outcome != "win" or control.outcome == "win":
+            return self
+        return replace(control, left_out=self.left_out, run=None, beaten=self.rival)
+
+    @property
+    def baseline(self) -> str:
+        """The name of the best baseline, which is the ``rival`` unless that is `UNTRAINED`."""
+        return self.beaten or self.rival
 
     @property
     def beats_all(self) -> bool:
@@ -120,6 +138,8 @@ class Verdict:
                 sentences.append("That is too small to matter.")
         if self.is_inconclusive:
             sentences.append("There is too little held-out data to tell them apart.")
+        if self.beaten:
+            sentences.append(f"The agents beat {self.beaten}, but training is not shown to be the reason.")
         if self.left_out:
             sentences.append(f"Not compared: {', '.join(self.left_out)}.")
         return " ".join(sentences)

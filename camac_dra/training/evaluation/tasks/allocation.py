@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.coordination.agreement import make_agreement
@@ -19,9 +18,10 @@ from camac_dra.training.evaluation.baseline_results import (
     run_baselines,
 )
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
+from camac_dra.training.evaluation.policy_jobs import PolicyJob, has_starting_weights
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
@@ -83,42 +83,34 @@ class AllocationTask(Task):
     ) -> Comparison:
         """Compare a policy with the ``heuristics`` and the optimum.
 
-        The policy is evaluated first. Its online learning, the baselines and its starting weights follow in
-        this order, and share ``evaluation_time_limit``. Those that run out of time are left out.
+        The policy is evaluated first. Its online learning and the baselines share ``evaluation_time_limit``,
+        and are left out if they exceed it. Its starting weights always follow, since a win depends on them.
         """
         from camac_dra.models.acting import JointPolicy
-        from camac_dra.training.evaluation.savings import LEARNING, UNTRAINED
+        from camac_dra.training.evaluation.savings import LEARNING
         from camac_dra.training.online_learning import LearningPolicy, learns_online
 
         training = self.config.training
-        episodes = training.evaluation_episodes
         seed = training.evaluation_seed
         seconds = training.evaluation_time_limit
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
-        untrained = self.untrained(policy)
-        variants = [variant for variant in (policy, learning, untrained) if variant is not None]
-        expect_stages(len(variants) + len(self.baseline_jobs(heuristics)))
+        has_untrained = has_starting_weights(policy)
+        expect_stages(1 + (learning is not None) + has_untrained + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
         results = [policy_result(PolicyJob(), policy, self.config, background)]
         left_out = {}
-
-        def add_variant(name: str, run_variant: Callable[[], EvaluationResult]) -> None:
-            begin_stage(name)
-            try:
-                with time_limit(seconds / 2):
-                    check_time_left()
-                    results.append(replace(run_variant(), name=name))
-            except OutOfTimeError as error:
-                left_out[name] = str(error)
-
         with time_limit(seconds):
             if learning is not None:
-                add_variant(LEARNING, partial(evaluate, learning, self.config.held_out(), episodes, seed))
+                begin_stage(LEARNING)
+                try:
+                    results.append(replace(self._evaluate_within(seconds / 2, learning), name=LEARNING))
+                except OutOfTimeError as error:
+                    left_out[LEARNING] = str(error)
             baselines = run_baselines(self, heuristics, background)
-            if untrained is not None:
-                job = PolicyJob(untrained=True)
-                add_variant(UNTRAINED, partial(policy_result, job, untrained, self.config, background))
+        if has_untrained:
+            begin_stage(UNTRAINED)
+            results.append(policy_result(PolicyJob(untrained=True), policy, self.config, background))
         results += [result for result in baselines.results if result.name != policy.name]
         rows = {result.name: summarise([result], baselines.reference) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -127,11 +119,10 @@ class AllocationTask(Task):
             rows, baselines.reference, played, seed, left_out | baselines.left_out, run, action_mode=mode
         )
 
-    def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
-        """Return ``policy`` with starting weights, or None if the comparison has no such row."""
-        from camac_dra.training.online_learning import untrained_policy
-
-        return untrained_policy(policy)
+    def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
+        with time_limit(seconds):
+            check_time_left()
+            return PolicyJob().run(self.config, policy)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -11,7 +11,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_results import BaselineResults
 from camac_dra.training.evaluation.episodes import EvaluationResult
-from camac_dra.training.evaluation.policy_jobs import PolicyJob, with_starting_weights
+from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import EnvironmentConfig
@@ -55,10 +55,6 @@ class SchedulingTask(AllocationTask):
     def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Return only the heuristics."""
         return [job for job in super().baseline_jobs(heuristics) if job != OPTIMUM]
-
-    def untrained(self, policy: RequestPolicy) -> RequestPolicy | None:
-        """Return the agents with their starting weights."""
-        return with_starting_weights(policy)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.rollout.monitors import mean_without_outlier
 from camac_dra.utils.config.validation import warn_once
@@ -81,7 +82,7 @@ class ThirdPartyTask(Task):
         learning: RequestPolicy | None,
         background: BaselineProcess | None,
     ) -> ForeignComparison:
-        """Compare a trained policy with random actions and ``environment.baselines``."""
+        """Compare a trained policy with random actions, ``environment.baselines`` and its starting weights."""
         from camac_dra.training.evaluation.foreign import compare_foreign
 
         training = self.config.training
@@ -90,6 +91,7 @@ class ThirdPartyTask(Task):
             self.config.environment,
             training.evaluation_episodes,
             training.evaluation_seed,
+            with_starting_weights(policy),
         )
 
     def baselines(self) -> dict[str, Any]:
