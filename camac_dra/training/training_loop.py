@@ -16,6 +16,7 @@ from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.competition import Champion
+from camac_dra.training.evaluation.curve_budget import shows_validations
 from camac_dra.training.evaluation.episodes import validation_episodes
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.evaluation.tasks import task_for
@@ -350,12 +351,14 @@ class TrainingLoop:
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
-        if not due or not self.task.has_previews or self.measure is not None:
+        if not due or self.measure is not None:
+            return {}
+        if counters.iterations and shows_validations(self.config) and self._evaluation_due():
             return {}
         generators = global_generators()
         policy = self.algorithm.joint_policy()
         policy.action_mode = self._action_mode()
-        scalars = preview(self.config, policy)
+        scalars = preview(self.config, policy, self._champion())
         set_global_generators(generators)
         return scalars
 
@@ -392,7 +395,9 @@ class TrainingLoop:
             scalars = {
                 f"evaluation/{name}": value for name, value in measures.items() if isinstance(value, float)
             }
-            self._events.add_scalars(scalars | overview_scalars(measures), counters.env_steps)
+            if custom is not None or shows_validations(self.config):
+                scalars |= overview_scalars(measures)
+            self._events.add_scalars(scalars, counters.env_steps)
         return True
 
     def _champion(self) -> Champion | None:

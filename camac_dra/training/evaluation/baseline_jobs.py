@@ -8,12 +8,12 @@ from pathlib import Path
 
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.baseline_cache import Result, cache_file, load, store
+from camac_dra.training.evaluation.curve_budget import curve_episodes
 from camac_dra.training.evaluation.episodes import (
     Reference,
     evaluate,
     reference_points,
     selection_seed,
-    validation_episodes,
 )
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left, time_limit
@@ -21,7 +21,7 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 @dataclass(frozen=True)
 class BaselineJob:
-    """The evaluation of one heuristic, on the held-out episodes or on the validation episodes."""
+    """The evaluation of one heuristic, on the held-out episodes or on those of the overview curves."""
 
     name: str
     validation: bool = False
@@ -73,5 +73,5 @@ def _compute(job: BaselineJob, config: Config) -> Result:
     check_time_left()
     heuristic = make_heuristic(job.name, config)
     if job.validation:
-        return evaluate(heuristic, config, validation_episodes(config), selection_seed(config))
+        return evaluate(heuristic, config, curve_episodes(config), selection_seed(config))
     return evaluate(heuristic, config.held_out(), training.evaluation_episodes, training.evaluation_seed)

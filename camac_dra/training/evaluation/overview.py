@@ -14,9 +14,17 @@ from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.comparison import held_out_measures
-from camac_dra.training.evaluation.episodes import validation_episodes
+from camac_dra.training.evaluation.competition import Champion
+from camac_dra.training.evaluation.curve_budget import (
+    MIN_POINTS,
+    PREVIEWS,
+    curve_episodes,
+    preview_episodes,
+    shows_validations,
+)
+from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
@@ -33,10 +41,7 @@ _TAGS = {
     "lost_share": f"{GROUP}/3_lost_share",
 }
 _RIVAL_PREFIX = "best_rule_"
-_MIN_POINTS = 10  # per curve; previews are added if fewer evaluations are scheduled
-_PREVIEWS = 12
 _DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
-_MAX_SHARE = 0.3  # ratio of preview episodes to training episodes, which each cost several times more
 
 
 def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
@@ -48,34 +53,34 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     """Return whether to run an extra evaluation after this training iteration.
 
     Extra evaluations add points to the TensorBoard overview curves: one before training, at iteration 0, and
-    more if too few regular ones are scheduled.
+    more if too few validations are on the curves.
 
     ``before`` and ``after`` are the environment step counts at the start and end of the iteration. ``total``
     is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
     the same points as an uninterrupted run.
     """
-    training = config.training
-    interval = training.min_evaluation_interval
-    if after >= total:
-        return False
-    if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:
+    if not preview_episodes(config):
         return False
     if iteration == 0:
         return True
-    if interval is not None and (
-        iteration % interval == 0 or _MIN_POINTS * interval * (after - before) <= total
-    ):
-        return False
-    return _PREVIEWS * after // total > _PREVIEWS * before // total
+    if shows_validations(config):
+        interval = config.training.evaluation_interval
+        are_enough = isinstance(interval, int) and MIN_POINTS * interval * (after - before) <= total
+        if are_enough or after >= total:
+            return False
+    return PREVIEWS * after // total > PREVIEWS * before // total
 
 
-def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
+def preview(config: Config, policy: RequestPolicy, champion: Champion | None = None) -> dict[str, float]:
     """Evaluate a policy, and return its metrics for the TensorBoard overview charts.
 
     Return an empty dict if the time limit expires before the evaluation finishes.
     """
     with suppress(OutOfTimeError):
-        return overview_scalars(held_out_measures(config, policy))
+        metrics, score = task_for(config).score(
+            policy, curve_episodes(config), selection_seed(config), champion
+        )
+        return overview_scalars({**metrics, "score": score})
     return {}
 
 

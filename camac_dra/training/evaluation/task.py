@@ -30,13 +30,11 @@ class Task(ABC):
 
     Attributes:
         config: the full configuration.
-        has_previews: whether validation is cheap enough for extra points on TensorBoard's curves.
         uses_champion: whether `score` needs the run's best policy so far.
         policy_jobs: the parts of `compare` that the baselines' process takes over after training.
     """
 
     config: Config
-    has_previews: ClassVar[bool] = False
     uses_champion: ClassVar[bool] = False
     policy_jobs: ClassVar[Sequence[PolicyJob]] = ()
 

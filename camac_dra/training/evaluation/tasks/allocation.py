@@ -34,8 +34,6 @@ if TYPE_CHECKING:
 class AllocationTask(Task):
     """Agents share resources in one of this package's scenarios."""
 
-    has_previews = True
-
     def make_env(self, num_envs: int, seed: int, alike: int = 1) -> VectorEnvironment:
         """Return the environment with the configured agreement protocol and training rewards.
 

@@ -82,7 +82,7 @@ class ThirdPartyTask(Task):
         learning: RequestPolicy | None,
         background: BaselineProcess | None,
     ) -> ForeignComparison:
-        """Compare a trained policy with random actions, ``environment.baselines`` and its starting weights."""
+        """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
         from camac_dra.training.evaluation.foreign import compare_foreign
 
         training = self.config.training
