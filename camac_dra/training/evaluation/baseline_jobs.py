@@ -61,7 +61,8 @@ def is_complete(result: Result) -> bool:
 
 
 def _cache_file(job: BaselineJob, config: Config) -> Path | None:
-    return cache_file(config, repr(job)) if config.training.evaluation_time_limit else None
+    label = f"{job!r} on {curve_episodes(config)} episodes" if job.validation else repr(job)
+    return cache_file(config, label) if config.training.evaluation_time_limit else None
 
 
 def _compute(job: BaselineJob, config: Config) -> Result:
