@@ -7,29 +7,38 @@ import json
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 from _training_runs import positive
 from rich.console import Console
 
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.comparison import Comparison, validate
-from camac_dra.training.evaluation.episodes import evaluate, reference_points, summarise
+from camac_dra.training.evaluation.allocation_result import Comparison, format_result
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import parse_arguments
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.statistics import paired_difference_interval
 from camac_dra.utils.schema import Config
 
 CONFIGS = Path(__file__).resolve().parents[2] / "rllib_configs"
-MIN_SHARE = 0.9  # target, as a share of the central plan's score
 QUICK_MINUTES = 0.2
 FULL_EPISODES = 4  # at the full size, where solving for each episode's optimum takes up to a minute
+
+
+@dataclass(frozen=True)
+class Variant:
+    """A problem on which trained policies are compared, given by the options of ``evaluate``."""
+
+    name: str
+    size: str | None = None
+    episodes: int | None = None  # None: the configuration's
+    settings: Mapping[str, Any] = field(default_factory=dict)
 
 
 def parse_options(description: str, files: Mapping[str, str]) -> tuple[argparse.Namespace, dict[str, Any]]:
@@ -62,42 +71,42 @@ def parse_options(description: str, files: Mapping[str, str]) -> tuple[argparse.
     return options, settings
 
 
-def data_settings(options: argparse.Namespace, *names: str) -> dict[str, str]:
-    """Return the data files that were passed on the command line, as scenario settings."""
-    paths = {name: getattr(options, name) for name in names}
-    return {f"environment.dynamics.options.{name}": path for name, path in paths.items() if path}
+def full_size_variants(options: argparse.Namespace, *file_options: str) -> list[Variant]:
+    """Return the full size, and the same with the data files that the command line names, if any."""
+    paths = {name: getattr(options, name) for name in file_options}
+    data = {f"environment.dynamics.options.{name}": path for name, path in paths.items() if path}
+    variants = [Variant("full", "full", FULL_EPISODES)]
+    if data:
+        variants.append(Variant("full, measured", "full", FULL_EPISODES, data))
+    return variants
 
 
 def run(
     scenario: str,
     options: argparse.Namespace,
     settings: dict[str, Any],
-    data: dict[str, str],
-    show: Callable[[Path], None] = lambda checkpoint: None,
-) -> int:
-    """Train each seed at the small size, evaluate at the small and full sizes, and report the results.
+    variants: Sequence[Variant],
+    draw: Callable[[Path, str, dict[str, Any]], None] | None = None,
+) -> dict[str, list[dict[str, Any]]]:
+    """Train each seed, and return its comparisons on the shipped problem and on the ``variants``, by name.
 
-    If ``data`` contains measured data files, the full size is also evaluated on them. ``show`` is called with
-    the first seed's checkpoint.
+    With ``--picture``, ``draw`` gets the first seed's checkpoint, the picture's path and the settings.
     """
     quiet_ray()
-    path = str(CONFIGS / f"{scenario}.yaml")
-    results: dict[str, Any] = {}
+    results = {}
     with tempfile.TemporaryDirectory() as folder:
-        checkpoints, runs = train_seeds(path, options.seeds, folder, options.minutes, settings)
-        sizes: dict[str, tuple[str | None, dict[str, Any]]] = {"small": (None, {}), "full": ("full", {})}
-        if data:
-            sizes["full, measured"] = ("full", dict(data))
-        for name, (size, changes) in sizes.items():
-            config = build_config(path, {**settings, **changes}, size)
-            episodes = FULL_EPISODES if size else config.training.evaluation_episodes
+        checkpoints, runs = train_seeds(scenario, options.seeds, folder, options.minutes, settings)
+        for variant in (Variant("small"), *variants):
+            config = build_config(scenario, {**settings, **variant.settings}, variant.size)
+            episodes = 2 if options.quick else variant.episodes or config.training.evaluation_episodes
             problem = config.environment
-            print(f"\n{name}: {problem.num_agents} agents, {problem.num_resources} resources")
-            results[name] = compare_with_baselines(checkpoints, config, 2 if options.quick else episodes)
-        show(checkpoints[0])
+            print(f"\n{variant.name}: {problem.num_agents} agents, {problem.num_resources} resources")
+            results[variant.name] = compare_with_baselines(checkpoints, config, episodes)
+        if draw is not None and options.picture:
+            draw(checkpoints[0], options.picture, settings)
     if options.json is not None:
         options.json.write_text(json.dumps({"runs": runs, "sizes": results}, indent=2) + "\n")
-    return 0
+    return results
 
 
 def train_seeds(
@@ -128,46 +137,21 @@ def train(config: Config) -> tuple[Path, dict[str, Any]]:
         return Path(experiment.best_checkpoint()), stats
 
 
-def load_validated_policy(checkpoint: Path, config: Config) -> JointPolicy:
-    """Load a policy for a size it was not trained on, using the action mode that validates best there."""
-    policy = load_policy_for(checkpoint, config.environment.held_out())
-    if len(policy.action_modes) > 1:
-        policy.action_mode = validate(config, policy)["action_mode"]
-    return policy
-
-
-def compare_with_baselines(checkpoints: Sequence[Path], config: Config, episodes: int) -> dict[str, Any]:
-    """Evaluate the checkpoints and baselines on the same held-out episodes; print and return the results."""
-    problem = config.environment.held_out()
-    seed = config.training.evaluation_seed
-    reference = reference_points(problem, episodes, seed)
-    trained = JointPolicy.name
-    assert reference.optimum is not None, reference.unknown_because
-    policies: dict[str, list[RequestPolicy]] = {
-        trained: [load_validated_policy(checkpoint, config) for checkpoint in checkpoints]
-    }
-    policies |= {name: [rule()] for name, rule in heuristics_of(problem).items()}
-    results = {
-        name: [evaluate(p, problem, episodes, seed) for p in group] for name, group in policies.items()
-    }
-    rows = {name: summarise(runs, reference) for name, runs in results.items()}
-    comparison = Comparison(rows, reference, episodes, seed)
-    Console(width=200).print(comparison.table())
-
-    shares = {
-        name: np.mean([run.efficiency for run in runs], axis=0) / reference.optimum  # (E,)
-        for name, runs in results.items()
-    }
-    targets = []
-    for name, row in rows.items():
-        if name != trained and row.decides == "alone":
-            ahead = paired_difference_interval(shares[trained], shares[name], np.random.default_rng(0))
-            low, estimate, high = (100.0 * value for value in (ahead.low, ahead.estimate, ahead.high))
-            text = f"lead over {name}, in percentage points of the central plan"
-            targets.append((text, f"{estimate:.1f} [{low:.1f}, {high:.1f}]", low > 0.0))
-    share = rows[trained].share_of_oracle or 0.0
-    targets.append((f"at least {MIN_SHARE:.0%} of the central plan", f"{share:.1%}", share >= MIN_SHARE))
-    for text, value, met in targets:
-        print(f"{'met   ' if met else 'MISSED'}  {text}: {value}", flush=True)
-    target_rows = [{"target": text, "value": value, "met": met} for text, value, met in targets]
-    return {"comparison": comparison.to_dict(), "targets": target_rows}
+def compare_with_baselines(
+    checkpoints: Sequence[Path], config: Config, episodes: int
+) -> list[dict[str, Any]]:
+    """Compare each checkpoint as the ``evaluate`` command does; print and return one comparison per seed."""
+    config = config.with_value("training.evaluation_episodes", episodes)
+    heuristics = task_for(config).default_heuristics()
+    comparisons = []
+    for checkpoint in checkpoints:
+        policy = load_policy_for(checkpoint, config.environment.held_out())
+        comparison = evaluate_against_baselines(policy, config, heuristics, checkpoint)
+        assert isinstance(comparison, Comparison)
+        comparisons.append(comparison)
+    Console(width=200).print(comparisons[0].table())
+    for seed, comparison in enumerate(comparisons):
+        assert comparison.verdict is not None
+        results = (f"{name} {format_result(comparison.rows[name])}" for name in (UNTRAINED, JointPolicy.name))
+        print(f"seed {seed}: {', '.join(results)}. {comparison.verdict.text()}", flush=True)
+    return [comparison.to_dict() for comparison in comparisons]

@@ -43,12 +43,8 @@ def main() -> int:
     """Train each seed, compare the policies with the baselines, and report the results."""
     options, settings = parse_options(__doc__, FILES)
     data = data_settings(options, "sites", "users")
-
-    def show(checkpoint: Path) -> None:
-        if options.picture:
-            draw_cities(checkpoint, options.picture, settings | data)
-
-    return run("edge", options, settings, data, show)
+    run("edge", options, settings, full_size_variants(options, "sites", "users"), draw_cities)
+    return 0
 
 
 def draw_cities(checkpoint: Path, path: str, settings: dict[str, Any]) -> None:

@@ -19,7 +19,7 @@ from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
-from _fields import CONFIGS, data_settings, parse_options, run
+from _fields import CONFIGS, full_size_variants, parse_options, run
 
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
@@ -36,12 +36,8 @@ FILES = {
 def main() -> int:
     """Train each seed, compare the policies with the baselines, and report the results."""
     options, settings = parse_options(__doc__, FILES)
-
-    def show(checkpoint: Path) -> None:
-        if options.picture:
-            draw_channels(checkpoint, options.picture, settings)
-
-    return run("iot", options, settings, data_settings(options, "links"), show)
+    run("iot", options, settings, full_size_variants(options, "links"), draw_channels)
+    return 0
 
 
 def draw_channels(checkpoint: Path, path: str, settings: dict[str, Any]) -> None:
