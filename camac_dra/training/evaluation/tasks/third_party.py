@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 
 from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.task import Task
-from camac_dra.training.rollout.monitors import mean_without_outlier
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -66,7 +65,7 @@ class ThirdPartyTask(Task):
     ) -> tuple[dict[str, float], float]:
         """Score a policy by its mean return per agent."""
         episodes = self._play(self._trained(policy), num_episodes, seed, isolated=isolated)
-        return episodes.means(), mean_without_outlier(episodes.per_agent)
+        return episodes.means(), float(episodes.per_agent.mean())
 
     def describe(self) -> str:
         """Return the factory, and the id or scenario among its options."""
