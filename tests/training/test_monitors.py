@@ -181,14 +181,30 @@ def test_burst_of_huge_team_rewards_is_clipped(earlier):
     assert "every agent" in warning
 
 
-def test_huge_reward_in_validation_does_not_raise_the_score(tmp_path, caplog):
+def test_rare_huge_reward_counts_in_the_validation_score(tmp_path):
     config = game(tmp_path, "Fluke", {})
     policy = make_algorithm(config).joint_policy()
     task = task_for(config)
     Fluke.steps_left = 7
-    metrics, score = task.score(policy, 4, 0)
-    assert score <= 5 < 1e5 < metrics["return_per_agent"]
-    assert "Evaluation episode 3" in caplog.text
+    _, score = task.score(policy, 4, 0)
+    assert score == pytest.approx(1e6 / (4 * 2), abs=5)  # 4 episodes, 2 agents
+
+
+@pytest.mark.parametrize(("clips", "trained_on"), [(True, -10), (False, -1e6)])
+def test_warning_names_the_setting_that_turns_clipping_off(clips, trained_on):
+    rewards = fragment({(3, 1, 0): -1e6})
+    monitor = ExperienceMonitor(build_config("test", {"training.clip_reward_outliers": clips}), AGENTS, 0)
+    active, done = np.ones((5, 2, 2), bool), np.zeros((5, 2), bool)
+    warnings = monitor.check(1, np.zeros((6, 2, 2, 1)), rewards, active, done)
+    assert rewards.min() == trained_on
+    assert ["training.clip_reward_outliers" in warning for warning in warnings] == [True] * clips
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_every_trainer_can_leave_rewards_unclipped(tmp_path, caplog, ray_cluster, trainer):
+    settings = {"training__trainer": trainer, "training__clip_reward_outliers": False}
+    warnings = warnings_of(game(tmp_path, "Glitch", {"step": 3}, **settings), caplog, 1)
+    assert not any("outlier" in warning for warning in warnings)
 
 
 @pytest.mark.parametrize(("later", "is_reported"), [(1.0, True), (1e5, False)])

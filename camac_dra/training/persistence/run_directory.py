@@ -337,6 +337,7 @@ _ADDED_SETTINGS = (
     "model.bidding",
     "model.convolution",
     "training.agent_ids",
+    "training.clip_reward_outliers",
     "training.rollouts_per_problem",
     "training.team_reward",
     "training.total_envs",

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.schema import Config
 
 EARLY_SHARE = 0.1  # of a run's episodes, after which constant signals are reported
@@ -34,7 +33,7 @@ class ExperienceMonitor:
         self._constancy = ConstancyMonitor(config, agent_ids, reads_rewards)
         self._agent_ids = agent_ids
         self._worker_index = worker_index
-        self._reads_rewards = reads_rewards
+        self._clips = reads_rewards and config.training.clip_reward_outliers
 
     def check(
         self,
@@ -44,7 +43,7 @@ class ExperienceMonitor:
         active: np.ndarray,
         done: np.ndarray,
     ) -> tuple[str, ...]:
-        """Clip the outliers among a fragment's rewards in place, and return the warnings that are due.
+        """Clip a fragment's outlying rewards in place, if enabled, and return the warnings that are due.
 
         Args:
             iteration: the number of the iteration that the fragment is for, from 1.
@@ -55,7 +54,7 @@ class ExperienceMonitor:
         """
         worker = f" of worker {self._worker_index}" if self._worker_index else ""
         warnings = []
-        if self._reads_rewards:
+        if self._clips:
             warnings += self.clipper.clip(rewards, self._agent_ids, f"Iteration {iteration}{worker}")
         if self._worker_index <= 1:  # other workers would repeat its findings
             warnings += self._constancy.inspect(observations[:-1], rewards, active, done)
@@ -209,7 +208,7 @@ class RewardClipper:
         np.clip(rewards, -bound, bound, out=rewards)
         return [
             f"{event}, an outlier among rewards of at most {ordinary:.3g}. Training uses at most {bound:.3g} "
-            "until such rewards prove to recur"
+            "until such rewards prove to recur. If they are real, set training.clip_reward_outliers to false"
         ]
 
     def _largest_ordinary(self, peaks: np.ndarray) -> float:
@@ -222,15 +221,3 @@ class RewardClipper:
             ranked = ranked[ranked > 0.0][: max(peaks.shape) + 1]
         gaps = np.flatnonzero(ranked[:-1] > OUTLIER_FACTOR * ranked[1:])
         return float(ranked[gaps[-1] + 1 if len(gaps) else 0])
-
-
-def mean_without_outlier(returns: np.ndarray) -> float:
-    """Return the mean of episode ``returns`` (E,), leaving out with a warning one that dwarfs all others."""
-    *others, episode = np.argsort(np.abs(returns))
-    if len(others) < 2 or not 0.0 < OUTLIER_FACTOR * abs(returns[others[-1]]) < abs(returns[episode]):
-        return float(returns.mean())
-    warn_once(
-        f"Evaluation episode {episode + 1} has a return of {returns[episode]:.3g} per agent, an outlier "
-        "among the others. It is left out of the score that selects the best checkpoint"
-    )
-    return float(returns[others].mean())

@@ -171,6 +171,12 @@ class TrainingConfig(Section):
     grad_clip: Positive | None = setting(
         0.5, "Clip the gradient norm to this value. If null, gradients are not clipped.", resumable=True
     )
+    clip_reward_outliers: bool = setting(
+        True,
+        "Clip a training reward that is over 100 times as large as all others, until such rewards recur. Set "
+        "it to false if rare huge rewards are real. Validation and tests never clip.",
+        resumable=True,
+    )
     normalize_observations: bool = setting(
         True, "Standardise observations with running statistics.", If.NOT_MARKET
     )
