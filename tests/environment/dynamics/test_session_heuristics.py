@@ -196,7 +196,27 @@ def test_rolling_plan_accounts_for_the_risk_of_early_departure(tmp_path: Path) -
     # Waiting saves 1 on the price, but loses 21 minus the price with probability 1 - stay.
     assert served_by(RollingPlan(stay=0.9), config)[0] == [2]
     assert served_by(RollingPlan(stay=0.99), config)[0] == [0]
-    assert served_by(RollingPlan(), config)[0] == [0]
+    assert served_by(RollingPlan(), config)[0] == [2]  # 0.994 per 5 minutes is 0.93 per hour
+
+
+# The price falls from 3 to 2, so a plan waits if stay * (value - 2) > value - 3.
+@pytest.mark.parametrize("planner", [OwnPlan, RollingPlan])
+@pytest.mark.parametrize(
+    ("plan", "settings", "waits"),
+    [
+        ({"stay": 0.9, "worth": 11.0}, {}, True),
+        ({"stay": 0.9, "worth": 13.0}, {}, False),
+        (None, {}, True),  # with a stay of 0.93, up to a value of 16.4
+        (None, {"weights": [2.0]}, False),
+        (None, {"holding_cost": 1.0}, False),
+    ],
+)
+def test_planners_use_the_values_of_the_agents_plans_or_else_of_the_reward(
+    tmp_path: Path, planner: type[Heuristic], plan: Any, settings: dict[str, Any], waits: bool
+) -> None:
+    config = problem(tmp_path, [session("a", 0, 5, 2.0, announced=5)], DIP, loss_cost=9.0, **settings)
+    config["dynamics"]["sessions"]["plan"] = plan
+    assert served_by(planner(), config)[0] == [0 if waits else 2]
 
 
 def test_rolling_plan_charges_at_once_when_the_departure_time_is_past_or_unknown(
@@ -220,7 +240,7 @@ def test_per_station_plan_ignores_other_stations(tmp_path: Path) -> None:
     rows = [session(name, 0, 2, 2.0, announced=2) for name in "ab"]
     env = VectorEnvironment(problem(tmp_path, rows, [3.0, *[1.0] * 7]), autoreset=False)
     env.reset(0)
-    policy = OwnPlan()
+    policy = OwnPlan(stay=0.994)
     policy.begin(env)
     requested = []
     for _ in range(2):

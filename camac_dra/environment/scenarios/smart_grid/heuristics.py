@@ -28,6 +28,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 STAY = 0.994
 """Probability that a session stays another 5 minutes, estimated from Caltech's data of summer 2019."""
+_STAY_MINUTES = 5.0
 
 
 class FirstCome(Heuristic):
@@ -96,7 +97,32 @@ class EqualShare(Heuristic):
         return get_mechanism("max_min")(env.state.offer.most, env.state.capacity, env.constraints.groups)
 
 
-class OwnPlan(Heuristic):
+class _Planner(Heuristic):
+    """A policy that weighs a lower price later against the risk that the vehicle leaves first."""
+
+    def __init__(self, stay: float | None = None) -> None:
+        """Store ``stay``, which overrides the probability that a vehicle stays for one more step."""
+        self._stay = stay
+
+    def _stay_and_value(self, env: VectorEnvironment) -> tuple[float, float]:
+        """Return the probability of staying for another step, and a served unit's value at the mean weight.
+
+        These are the agents' own values if ``sessions.plan`` is set. Otherwise, a served unit earns its
+        weight, and avoids the loss cost and the holding cost of the expected remaining stay.
+        """
+        settings = self.field(env).settings
+        plan = settings.plan
+        stay = self._stay
+        if stay is None:
+            stay = STAY ** (settings.slot_minutes / _STAY_MINUTES) if plan is None else plan.stay
+        if plan is not None:
+            return stay, plan.worth
+        problem = env.config
+        steps_left = stay / max(1.0 - stay, 1.0 / env.episode_length)
+        return stay, problem.mean_weight * (1.0 + problem.loss_cost + problem.holding_cost * steps_left)
+
+
+class OwnPlan(_Planner):
     """Lets each station independently charge its vehicle in the most profitable steps before departure.
 
     This policy uses the same forecasts and assumptions as `RollingPlan`, including the announced departure
@@ -109,24 +135,19 @@ class OwnPlan(Heuristic):
     name = "own_plan"
     description = "each station replans independently in every step and charges in its most profitable slots"
 
-    def __init__(self, stay: float = STAY) -> None:
-        """Store ``stay``, the assumed probability that a vehicle stays for one more step."""
-        self._stay = stay
-
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
         sessions = self.field(env)
-        # Each served unit earns 1 and avoids the loss cost.
-        better, _ = sessions.waiting(env.state.draw, [self._stay], 1.0 + env.config.loss_cost)  # (B, N, 1)
+        stay, value = self._stay_and_value(env)
+        better, _ = sessions.waiting(env.state.draw, [stay], value)  # (B, N, 1)
         share = np.clip(sessions.need(env.state.pending)[..., None] - better, 0.0, 1.0)
         return np.minimum(env.state.offer.most, share * sessions.full_rate)
 
 
-class RollingPlan(Heuristic):
+class RollingPlan(_Planner):
     """Replans in every step with the latest forecasts, and executes the first step of the plan.
 
-    The plan optimises the environment's objective: each unit served earns the station's weight and avoids the
-    penalty for lost demand, but costs the current price.
+    Each unit served earns a value in proportion to the station's weight, but costs the current price.
 
     The plan assumes that a vehicle stays for each further step with probability ``stay``. With ``stay=1``, it
     trusts the announced departure time. With a lower ``stay``, it charges earlier.
@@ -137,10 +158,6 @@ class RollingPlan(Heuristic):
         "a linear programme over the announced departures and the price forecasts, solved in every step"
     )
     central = True
-
-    def __init__(self, stay: float = STAY) -> None:
-        """Store ``stay``, the assumed probability that a vehicle stays for one more step."""
-        self._stay = stay
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
@@ -164,7 +181,8 @@ class RollingPlan(Heuristic):
         job = np.repeat(np.arange(len(env_index)), length)
         step = np.arange(len(job)) - np.repeat(np.cumsum(length) - length, length)
         price = sessions.expected_prices(state.draw)[env_index[job], step]
-        unit_value = (1.0 + env.config.loss_cost) * state.weights[env_index, agent][job]
+        stay, value = self._stay_and_value(env)
+        unit_value = value / env.config.mean_weight * state.weights[env_index, agent][job]
         # No session gets more than it needs, and no group more than its capacity.
         rows = [_summing_matrix(job, np.ones(len(job)))]
         limits = [need]
@@ -174,7 +192,7 @@ class RollingPlan(Heuristic):
         for members, limit in zip(env.constraints.groups.members, capacity.T, strict=True):
             rows.append(_summing_matrix(env_index[job] * horizon + step, members[agent[job]]))
             limits.append(np.repeat(limit, horizon)[: rows[-1].shape[0]])
-        gain = self._stay**step * (unit_value - price)
+        gain = stay**step * (unit_value - price)
         most = np.minimum(sessions.full_rate[agent, 0], need)[job]
         plan = Solver().maximise(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
         requests[env_index, agent, 0] = np.maximum(plan[step == 0], 0.0)
