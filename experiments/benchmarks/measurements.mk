@@ -17,7 +17,7 @@ PRICES ?=
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
-shared := holding online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
+shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
 alone := job_shop third_party simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling days miscounts eviction namespaces cgroups
 
@@ -26,12 +26,14 @@ prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
 market := learning.py --config market --seeds 3
 consensus := learning.py --config consensus --seeds 3 --heuristics greedy
-fast := learning.py --config fast --seeds 3 --heuristics price
-dqn := learning.py --config dqn --seeds 3 --heuristics price
-policy_gradient := learning.py --config policy_gradient --seeds 3 --heuristics price
-evolution := learning.py --config evolution --seeds 3 --heuristics price
-sac := learning.py --config sac --seeds 3 --heuristics price
+fast := learning.py --config fast --seeds 3 --heuristics nearest_level proportional
+dqn := learning.py --config dqn --seeds 3 --heuristics nearest_level proportional
+policy_gradient := learning.py --config policy_gradient --seeds 3 --heuristics nearest_level proportional
+evolution := learning.py --config evolution --seeds 3 --heuristics nearest_level proportional
+sac := learning.py --config sac --seeds 3 --heuristics nearest_level proportional
 cloud := scenarios/cloud.py $(if $(OPENB),"$(OPENB)") --picture $(OUT)/cloud.png
+default_ppo := scenarios/default.py --minutes 60
+default_market := scenarios/default.py --config market
 edge := scenarios/edge.py --picture $(OUT)/edge.png
 iot := scenarios/iot.py --picture $(OUT)/iot.png
 manufacturing := scenarios/manufacturing.py --picture $(OUT)/manufacturing.png

@@ -67,7 +67,7 @@ def measure_allocation(policy: RequestPolicy, problem: EnvironmentConfig) -> flo
 
 
 def evaluate_published_cluster(folder: Path, trace: str, checkpoints: list[Path]) -> dict[str, list[float]]:
-    """Print and return the GPU allocation on one trace, for trained policies and published baselines."""
+    """Print and return the GPU allocation on one trace, for trained policies and the main baselines."""
     problem = published_config(folder, trace)
     published = PUBLISHED[trace]
     rows = {
@@ -75,7 +75,10 @@ def evaluate_published_cluster(folder: Path, trace: str, checkpoints: list[Path]
             measure_allocation(load_policy_for(checkpoint, problem), problem) for checkpoint in checkpoints
         ]
     }
-    rows |= {name: [measure_allocation(heuristics_of(problem)[name](), problem)] for name in published}
+    rows |= {
+        name: [measure_allocation(heuristics_of(problem)[name](), problem)]
+        for name in (*published, "fgd_cores")
+    }
     print(f"\n{trace}: GPUs allocated, in %")
     for name, shares in rows.items():
         note = f" (published: {published[name]})" if name in published else ""

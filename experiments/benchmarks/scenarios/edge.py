@@ -19,7 +19,7 @@ from typing import Any
 
 import matplotlib.pyplot as plt
 import numpy as np
-from _fields import CONFIGS, data_settings, parse_options, run
+from _fields import CONFIGS, full_size_variants, parse_options, run
 from matplotlib.axes import Axes
 from matplotlib.collections import LineCollection
 
@@ -42,7 +42,6 @@ PLOTTED_SECOND = 50  # time within the episode
 def main() -> int:
     """Train each seed, compare the policies with the baselines, and report the results."""
     options, settings = parse_options(__doc__, FILES)
-    data = data_settings(options, "sites", "users")
     run("edge", options, settings, full_size_variants(options, "sites", "users"), draw_cities)
     return 0
 

@@ -1,4 +1,4 @@
-"""Compare trained radio nodes with channel hopping, best channel, slotted ALOHA and max weight.
+"""Compare trained radio nodes with untrained ones, local rules and a central scheduler.
 
 Run it with ``python experiments/benchmarks/scenarios/iot.py``; ``--help`` lists the options. Each seed trains
 on 13 nodes and 4 channels, and its best checkpoint is also evaluated at the full size of 50 nodes and 16
