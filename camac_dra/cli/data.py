@@ -13,8 +13,9 @@ from camac_dra.utils.schema import Config
 DATA = {
     "--data": path_option(
         "FILE",
-        "Read the scenario's own input from this file. For job_shop, it holds the orders: a CSV or Excel "
-        "table with the columns order, machine and time, or an OR-Library or Taillard text file.",
+        "Read the scenario's own input from this file. For cloud, it is a table of pods. For job_shop and "
+        "manufacturing, it holds the orders: a CSV or Excel table with the columns order, machine and time, "
+        "or an OR-Library or Taillard text file.",
     )
 }
 SCHEDULE = {
@@ -33,10 +34,11 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
         ConfigurationError: the scenario takes no file, or the data would undo one of the ``overrides``.
         TraceError: the file is malformed or too large.
     """
-    from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
+    from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
 
     settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
+    chosen = make_room_for_data(chosen, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
     if not dynamics_class(config.environment).data_sizes(played.environment):
@@ -98,7 +100,7 @@ def _select_file(config: Config, path: str, settings: Collection[str], *, trains
     options["evaluation"] = select(options.get("evaluation", {}), _TEST_OPTIONS)
     episodes = "training.evaluation_episodes"
     config = config.with_value(_OPTIONS, options)
-    return config if episodes in settings else config.with_value(episodes, num_episodes)
+    return config if episodes in settings or not num_episodes else config.with_value(episodes, num_episodes)
 
 
 def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:

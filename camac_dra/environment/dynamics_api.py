@@ -9,7 +9,7 @@ Axes, always in this order: B environments, N agents, R resources, K capacity gr
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -38,6 +38,17 @@ class Plan:
 
     grants: np.ndarray  # (T, B, N, R) feasible
     bound: np.ndarray  # (B,) upper bound on the value of any grants
+
+
+@dataclass(frozen=True, slots=True)
+class Records:
+    """The J recorded items from which a scenario makes its episodes, such as shops, pods or sessions."""
+
+    unit: str  # their name, in the plural
+    path: str  # of their file
+    keys: Sequence[Hashable]  # (J,) made from the contents, so an item has the same key in any file
+    played: np.ndarray | None = None  # (J,) mask of those in the running episodes; None if all are sampled
+    min_run: int = 1  # fewer consecutive keys may be in another file by chance
 
 
 class Dynamics(ABC):
@@ -104,6 +115,19 @@ class Dynamics(ABC):
         return {}
 
     @classmethod
+    def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
+        """Return the agents and resources that hold the data of all ``problems``, which differ only in data.
+
+        Unlike `data_sizes`, these settings are fixed for a run, and the command line can overrule them.
+        """
+        return {}
+
+    @classmethod
+    def steps_needed(cls, problem: EnvironmentConfig) -> int:
+        """Return the episode length that plays the data to their end, or 0 if any length will do."""
+        return 0
+
+    @classmethod
     def evaluation_batches(
         cls, problem: EnvironmentConfig, num_episodes: int
     ) -> list[tuple[EnvironmentConfig, int]]:
@@ -111,8 +135,8 @@ class Dynamics(ABC):
         return [(problem, num_episodes)]
 
     @classmethod
-    def data_options(cls, path: str) -> tuple[dict[str, Any], int] | None:
-        """Return the options that select a ``--data`` file, and its number of episodes, if supported."""
+    def data_options(cls, path: str) -> tuple[dict[str, Any], int | None] | None:
+        """Return the options that select a ``--data`` file, if supported, and its episodes, if fixed."""
         return None
 
     @classmethod
@@ -168,6 +192,14 @@ class Dynamics(ABC):
         They are reported alongside the metrics that all scenarios share.
         """
         return {}
+
+    def cut_off_share(self, world: World) -> np.ndarray | None:
+        """Return the share (B,) of each episode's data that it ended too early for, if that can happen."""
+        return None
+
+    def data_records(self) -> Records | None:
+        """Return the recorded data, by which test data are told from training data; None if generated."""
+        return None
 
     def is_finished(self, world: World) -> bool:
         """Return whether further steps would change nothing in any of the episodes."""
@@ -232,7 +264,11 @@ def fit_to_data(problem: EnvironmentConfig) -> EnvironmentConfig:
         ConfigurationError: another setting contradicts these sizes.
         TraceError: the scenario's data are malformed.
     """
-    if not (sizes := dynamics_class(problem).data_sizes(problem)):
+    return _resized(problem, dynamics_class(problem).data_sizes(problem))
+
+
+def _resized(problem: EnvironmentConfig, sizes: dict[str, Any]) -> EnvironmentConfig:
+    if not sizes:
         return problem
     fitted = problem.model_copy(update=sizes)
     for path, rule in fitted.contradictions():
@@ -245,6 +281,30 @@ def fit_run_to_data(config: Config) -> Config:
     return config.model_copy(update={"environment": fit_to_data(config.environment)})
 
 
+def make_room_for_data(config: Config, fixed: Collection[str], *, trains: bool) -> Config:
+    """Return ``config`` with room and steps for its test data, and for its training data if it ``trains``.
+
+    ``fixed`` holds the dotted paths of the settings to keep.
+
+    Raises:
+        ConfigurationError: another setting contradicts these sizes.
+        TraceError: the scenario's data are malformed.
+    """
+
+    def played(problem: EnvironmentConfig) -> list[EnvironmentConfig]:
+        return [problem, problem.held_out()] if trains else [problem.held_out()]
+
+    problem = config.environment
+    scenario = dynamics_class(problem)
+    kept = {path.split(".")[1] for path in fixed if path.startswith("environment.")}
+    sizes = scenario.room_for_data(played(problem))
+    problem = _resized(problem, {name: size for name, size in sizes.items() if name not in kept})
+    steps = max(map(scenario.steps_needed, played(problem)))
+    if steps > problem.max_episode_length and "max_episode_length" not in kept:
+        problem = _resized(problem, {"max_episode_length": steps})
+    return config.model_copy(update={"environment": problem})
+
+
 def make_dynamics(problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> Dynamics:
     """Create the scenario that ``problem`` names, for ``num_envs`` environments.
 
@@ -252,4 +312,10 @@ def make_dynamics(problem: EnvironmentConfig, constraints: Constraints, num_envs
         TraceError: a trace file is missing or malformed.
         ConfigurationError: a scenario setting is invalid, or its data do not match the rest of the problem.
     """
-    return dynamics_class(problem)(problem, constraints, num_envs)
+    dynamics = dynamics_class(problem)(problem, constraints, num_envs)
+    if (steps := dynamics.steps_needed(problem)) > problem.max_episode_length:
+        warn_once(
+            f"environment.max_episode_length: episodes of {problem.max_episode_length} steps may end before "
+            f"their data do, which distorts the results. Set it to {steps}"
+        )
+    return dynamics

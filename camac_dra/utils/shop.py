@@ -26,6 +26,14 @@ class Shop:
         return np.arange(len(self.order)) - np.searchsorted(self.order, self.order)
 
     @property
+    def fingerprint(self) -> tuple[tuple[tuple[float, float], ...], ...]:
+        """The routes and times, independent of all names and of the sequence of the orders."""
+        routes = np.split(np.arange(len(self.order)), np.flatnonzero(np.diff(self.order)) + 1)
+        loads = np.bincount(self.machine, self.time).round(6)[self.machine]  # they identify the machines
+        operations = list(zip(loads.tolist(), self.time.tolist(), strict=True))
+        return tuple(sorted(tuple(operations[index] for index in route) for route in routes))
+
+    @property
     def lower_bound(self) -> float:
         """The longest order, or a machine's load plus the least work before and after it, if that is more."""
         totals = np.bincount(self.order, self.time)

@@ -215,8 +215,7 @@ def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: b
     if path is None:
         shadow_note = " in which every agent gets its fair share" if shadow else ""
         return (
-            f"No --plant was given, so this simulates held-out episodes{shadow_note}. No real system is "
-            "changed"
+            f"No --plant was given, so this simulates test episodes{shadow_note}. No real system is changed"
         )
     seconds = max(plant.interval, interval)
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"

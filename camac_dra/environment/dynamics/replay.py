@@ -18,7 +18,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
-from camac_dra.environment.dynamics_api import take_rows
+from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
@@ -32,6 +32,7 @@ _RESOURCES = "environment.num_resources and resource_limits"
 _SAVING_ASSUMPTIONS = (
     "Assumed: work can be divided and paused, and idle units cost nothing. Whole jobs save less."
 )
+_MIN_SHARED_STEPS = 8  # unrelated traces may agree on fewer consecutive steps
 _ROUNDING = 1e-6  # as a fraction of a step
 _OFF_GRID = 0.01  # steps by which a past row may miss its step, since rounding adds up over many rows
 
@@ -136,6 +137,15 @@ class ReplayDynamics(Queues):
             price=self._prices[row],
             published=None if self._publication is None else self._publication.after(step, self.horizon),
         )
+
+    def data_records(self) -> Records:
+        """Return the steps that have demand, each identified by its time and its total demand."""
+        totals = self._demand.sum(axis=(1, 2)).astype(np.float32)  # (S,) rounded, for any order of agents
+        played = np.zeros(len(totals), bool)
+        played[self.starts[:, None] + np.arange(self.episode_length)] = True
+        busy = totals > 0.0
+        keys = list(zip(self._all_times[self._period][busy], totals[busy].tolist(), strict=True))
+        return Records("steps with demand", self.settings.demand, keys, played[busy], _MIN_SHARED_STEPS)
 
     def past(self) -> Past | None:
         """Return the trace before each running episode, including the rows before the setting ``start``."""

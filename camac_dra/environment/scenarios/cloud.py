@@ -14,13 +14,14 @@ Axes, always in this order: B parallel environments, G cards, N agents (hosts), 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios.cloud_baselines import (
@@ -51,6 +52,7 @@ from camac_dra.environment.scenarios.cloud_workload import (
     count_true,
     max_usable_gpus,
     pod_requests,
+    read_pod_keys,
     sample_indices,
     shuffled_indices,
 )
@@ -61,6 +63,9 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
 MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
+_SHIPPED_PODS = "builtin:cloud/pods.csv"  # statistics, not recorded pods
+_MARGIN = 5.0  # standard deviations by which an episode is longer than its mean number of pods
+_SHIPPED_MARGIN = 2.0  # the shipped lengths trade the last pods of a rare episode for speed
 
 
 class Cloud(Dynamics):
@@ -80,7 +85,7 @@ class Cloud(Dynamics):
             "Each episode samples one host per agent.",
         )
         pods: File = Field(
-            "builtin:cloud/pods.csv",
+            _SHIPPED_PODS,
             description="Read the pods from this CSV file, with the columns 'cpu_milli', 'memory_mib', "
             "'num_gpu' and 'gpu_milli' (the part of each GPU card that the pod needs, in thousandths). The "
             "optional columns are 'gpu_spec' (the GPU models that the pod accepts, such as 'T4|P100'), "
@@ -118,14 +123,27 @@ class Cloud(Dynamics):
         LevelledFragmentation,
     )
 
+    @classmethod
+    def data_options(cls, path: str) -> tuple[dict[str, Any], None]:
+        """Select a file of pods, from which any number of episodes can be sampled."""
+        return {"pods": path}, None
+
+    @classmethod
+    def steps_needed(cls, problem: EnvironmentConfig) -> int:
+        """Allow a step for each pod until ``demand`` is reached. If pods leave, arrivals never end."""
+        options = cls.options_of(problem)
+        if options.stay is not None:
+            return 0
+        margin = _SHIPPED_MARGIN if options.pods == _SHIPPED_PODS else _MARGIN
+        return _read_workload(options).arrivals_to_request(options.demand, problem.num_agents, margin)
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the host file and the pod file."""
         super().__init__(problem, constraints, num_envs)
         # Features are zero-padded to match models with a fixed input size.
         self.num_features = max(len(FEATURES), problem.observation_size)
         options = self.settings
-        files = (options.hosts, options.pods)
-        self._workload = read_cached(files, Workload.read, *files)
+        self._workload = _read_workload(options)
         if options.stay == "trace" and self._workload.stay is None:
             raise TraceError(
                 f"{options.pods}: stay='trace' needs the columns creation_time and deletion_time "
@@ -157,9 +175,7 @@ class Cloud(Dynamics):
             tables = self._typical.tables(weights)
         self._pods = workload.pods[sequence]
         world = {"cpu": cpu, "memory": memory, "cards": cards, "model": model, **tables}
-        if options.stay is None:
-            requested = np.cumsum(self._pods[..., NUMBER] * self._pods[..., PART], axis=1)  # (B, T + 1)
-            self._pods[requested > options.demand * cards.sum(axis=(1, 2))[:, None]] = 0
+        world["cut_off"] = self._end_arrivals(cards.sum(axis=(1, 2)))
         if options.stay is not None or options.failures:
             world |= {
                 "until": np.arange(length) + self._lifetimes(rng, sequence),
@@ -173,6 +189,18 @@ class Cloud(Dynamics):
         pods = np.zeros((num_envs, 2))  # arrived, placed
         self._start = {**world, "usable": usable, "gpus": cards.sum(axis=(1, 2)), "pods": pods}
         return self._start
+
+    def _end_arrivals(self, capacity: np.ndarray) -> np.ndarray:
+        """Remove the pods beyond the ``demand`` for a GPU ``capacity`` (B,), and return `cut_off_share`."""
+        stay = self.settings.stay
+        if stay is not None:
+            unplayed = max(1.0 - self.episode_length / len(self._workload.pods), 0.0)
+            return np.full(len(capacity), unplayed if stay == "trace" else 0.0)
+        wanted = self.settings.demand * capacity
+        requested = np.cumsum(self._pods[..., NUMBER] * self._pods[..., PART], axis=1)  # (B, T + 1)
+        beyond = requested > wanted[:, None]
+        self._pods[beyond] = 0
+        return np.where(beyond[:, -1], 0.0, (wanted - requested[:, -2]) / np.maximum(wanted, 1.0))
 
     def _lifetimes(self, rng: np.random.Generator, sequence: np.ndarray) -> np.ndarray:
         """Return the lifetimes, in steps, of the pods in ``sequence`` (B, T + 1)."""
@@ -357,6 +385,20 @@ class Cloud(Dynamics):
         arrived, placed = world["pods"].T
         used = 1.0 - world["cards"].sum(axis=(1, 2)) / world["gpus"]
         return {"gpu_allocation": used, "pods_placed": placed / np.maximum(arrived, 1.0)}
+
+    def cut_off_share(self, world: World) -> np.ndarray:
+        """Return the share of the GPU ``demand``, or of the trace's pods, that never arrives."""
+        return world["cut_off"]
+
+    def data_records(self) -> Records | None:
+        """Return the pods of the user's file."""
+        path = self.settings.pods
+        return None if path == _SHIPPED_PODS else Records("pods", path, read_pod_keys(path))
+
+
+def _read_workload(options: Cloud.Settings) -> Workload:
+    files = (options.hosts, options.pods)
+    return read_cached(files, Workload.read, *files)
 
 
 def _card_shares(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:

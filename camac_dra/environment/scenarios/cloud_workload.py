@@ -8,6 +8,9 @@ Axes, always in this order: B parallel environments, G cards, N hosts; J pods, M
 
 from __future__ import annotations
 
+import math
+from collections import Counter
+from collections.abc import Hashable
 from dataclasses import dataclass
 
 import numpy as np
@@ -19,6 +22,7 @@ from camac_dra.utils.errors import did_you_mean
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods
+_POD_COLUMNS = ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli")
 TYPICAL_COVERAGE = 0.95  # the typical pod kinds cover this share of all pods
 
 
@@ -53,10 +57,38 @@ class Workload:
             pod_rows[:, MODELS] = 1
         return cls(_repeat_by_count(trace, rows), pod_rows, stay)
 
+    def arrivals_to_request(self, share: float, num_hosts: int, margin: float) -> int:
+        """Return how many pods it takes to request a ``share`` of the GPUs of ``num_hosts`` random hosts.
+
+        The result is the mean plus ``margin`` standard deviations, or 0 if no pod needs a GPU.
+        """
+        gpus = pod_requests(self.pods)[:, 2]  # (J,)
+        if not gpus.any():
+            return 0
+        wanted = share * self.hosts[:, 2]  # (H,)
+        mean = num_hosts * wanted.mean() / gpus.mean()
+        # Rows are drawn without replacement, so only the last, incomplete round varies.
+        last_round = num_hosts % len(wanted)
+        variance = last_round * (1.0 - last_round / len(wanted)) * wanted.var() + mean * gpus.var()
+        return math.ceil(mean + margin * math.sqrt(variance) / gpus.mean())
+
+
+def read_pod_keys(path: str) -> list[Hashable]:
+    """Return a key for each pod: its requests, its name or else its creation time, and its repeat number."""
+    trace = Trace(path, _POD_COLUMNS, ("name", "creation_time", "count"))
+    columns = [trace.numbers(name).tolist() for name in _POD_COLUMNS]
+    if "name" in trace.columns:
+        columns.append(list(trace.text("name", optional=True)))
+    elif "creation_time" in trace.columns:
+        columns.append(list(trace.text("creation_time", optional=True)))
+    rows = list(zip(*columns, strict=True))
+    counts = Counter(rows[index] for index in _repeat_by_count(trace, np.arange(len(rows))))
+    return [(row, repeat) for row, count in counts.items() for repeat in range(count)]
+
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
     times = ("creation_time", "deletion_time")
-    trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"), ("gpu_spec", "count", *times))
+    trace = Trace(path, _POD_COLUMNS, ("gpu_spec", "count", *times))
     num_cards = _read_integers(trace, "num_gpu")
     milli = _read_integers(trace, "gpu_milli")
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000 (a whole card)")

@@ -23,6 +23,7 @@ from scipy.spatial import KDTree
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
@@ -211,6 +212,12 @@ class Edge(Dynamics):
                         f"positions, but {count} {name} are configured (environment.{setting}). "
                         "The two numbers must be equal"
                     )
+
+    def data_records(self) -> Records | None:
+        """Return the sites of the file."""
+        if (path := self.settings.sites) is None:
+            return None
+        return Records("sites", path, list(map(tuple, _read_coordinates(path, "LONGITUDE", "LATITUDE"))))
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Place the servers and users, and sample the servers' capacities."""

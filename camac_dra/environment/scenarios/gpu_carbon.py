@@ -24,7 +24,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.publication import Publication
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
-from camac_dra.environment.dynamics_api import take_rows
+from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema.base import Count, Positive, Section, setting
@@ -149,6 +149,11 @@ class GpuCarbon(Queues):
             price=self._carbon.take(step, mode="clip")[:, None],
             published=None if self._publication is None else self._publication.after(step, self.horizon),
         )
+
+    def data_records(self) -> Records:
+        """Return the hours of the selected period."""
+        path = f"builtin:ev_acn/emissions_{self.settings.year}.csv.gz"
+        return Records("hours of carbon data", path, self._times.tolist())
 
     def past(self) -> Past | None:
         """Return the earlier carbon, back to 1 May at most, with demand from the training days."""

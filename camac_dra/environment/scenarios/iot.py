@@ -22,6 +22,7 @@ from scipy import sparse
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
@@ -217,6 +218,14 @@ class Iot(Dynamics):
         )  # (L, R)
         self._mean = self.settings.load * constraints.capacity[0].sum() / self.num_agents  # packets of a node
         self._links = None if self.settings.links is None else read_links(self.settings.links)  # (J, 16)
+
+    def data_records(self) -> Records | None:
+        """Return the links of the file. Perfect ones say nothing about their origin, unless all are."""
+        if self._links is None:
+            return None
+        lossy = self._links[(self._links < 1.0).any(axis=1)]
+        links = lossy if len(lossy) else self._links
+        return Records("links", self.settings.links, [link.tobytes() for link in links.round(9)])
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start new episodes by sampling the link quality, the channels in use and each node's sunlight."""

@@ -16,22 +16,25 @@ Axes, always in this order: B parallel environments, N orders, L operations per 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import ClassVar, Literal
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.tables.orders import read_shops, select_shops
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.shop import Shop
 
 MAX_DURATION = 99  # maximum duration of a sampled operation; the minimum is 1 (Taillard 1993)
 LOOK_AHEAD = 3.0  # slack, in mean operation times, over which urgency decays by a factor of e
@@ -69,6 +72,18 @@ class Settings(Section):
         names = self.instances or []
         if duplicates := [name for name in names if names.count(name) > 1]:
             yield "instances", f"contains {duplicates[0]!r} {names.count(duplicates[0])} times. List it once"
+
+    def read(self) -> tuple[Shop, ...]:
+        """Return the selected shops of the file, or none without a file."""
+        if self.orders is None:
+            return ()
+        return select_shops(read_shops(self.orders, limited=False), self.instances, self.orders)
+
+    def num_failures(self, makespan: float) -> int:
+        """Return how many failures to sample for each machine, given the best ``makespan``."""
+        if self.time_between_failures is None:
+            return 0
+        return int(FAILURE_HORIZON * makespan / self.time_between_failures) + 1
 
 
 class DispatchingRule(Heuristic):
@@ -153,6 +168,33 @@ class Manufacturing(Dynamics):
         "--config job_shop",
     )
 
+    @classmethod
+    def data_options(cls, path: str) -> tuple[dict[str, Any], int]:
+        """Select all shops of a file."""
+        return {"orders": path, "instances": None}, len(Settings(orders=path).read())
+
+    @classmethod
+    def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
+        """Add agents for the largest shop. Shops with other machines replace the agents and resources."""
+        problem = problems[0]
+        shops = [shop for each in problems for shop in cls.options_of(each).read()]
+        orders = max((len(shop.orders) for shop in shops), default=0)
+        machines = {name: 1.0 for shop in shops for name in shop.machines}
+        if machines.keys() <= set(problem.resource_ids):
+            return {"num_agents": max(orders, problem.num_agents)}
+        return {"num_agents": orders, "num_resources": len(machines), "resource_limits": machines}
+
+    @classmethod
+    def steps_needed(cls, problem: EnvironmentConfig) -> int:
+        """Allow a step for each operation of the largest shop, and for each failure."""
+        settings = cls.options_of(problem)
+        orders, machines = problem.num_agents, problem.num_resources
+        operations, makespan = orders * machines, (orders + machines) * MAX_DURATION / 2.0
+        if shops := settings.read():
+            operations = max(len(shop.time) for shop in shops)
+            makespan = max(shop.reference for shop in shops)
+        return operations + machines * settings.num_failures(makespan)
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given.
 
@@ -174,15 +216,7 @@ class Manufacturing(Dynamics):
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect unless orders is set")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
-        operations = self.num_agents * self.num_resources
-        if self._orders is not None:
-            operations = np.count_nonzero(self._orders["times"], axis=(1, 2)).max()
-        if operations > self.episode_length:
-            warn_once(
-                f"environment.max_episode_length: {self.episode_length} steps may not start all {operations} "
-                f"operations, which makes the makespan far too long. Set it to {operations}, or use --config "
-                "job_shop, where the orders decide the length"
-            )
+        self._chosen = np.zeros(num_envs, int)  # (B,) the file's instances in the running episodes
         self._initial_floor: World  # the initial floor
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
@@ -197,15 +231,14 @@ class Manufacturing(Dynamics):
             times = rng.integers(1, MAX_DURATION + 1, self.cells).astype(float)  # (B, N, M)
             floor = self.initial_floor(times, np.argsort(rng.random(self.cells), axis=2))
         else:
-            chosen = (episode * batch_size + np.arange(batch_size)) % len(self._orders["times"])
-            times, route, *starts = (table[chosen] for table in self._orders.values())
+            self._chosen = (episode * batch_size + np.arange(batch_size)) % len(self._orders["times"])
+            times, route, *starts = (table[self._chosen] for table in self._orders.values())
             floor = self.initial_floor(times, route)
             if starts:
                 floor["best"] = (starts[0] + times).max(axis=(1, 2))
                 self._starts = shop_floor.pad_operations(starts[0])
         if settings.time_between_failures is not None:
-            num_failures = int(FAILURE_HORIZON * floor["best"].max() / settings.time_between_failures) + 1
-            size = (*floor["free"].shape, num_failures)
+            size = (*floor["free"].shape, settings.num_failures(floor["best"].max()))
             floor["failures"] = rng.exponential(settings.time_between_failures, size).cumsum(axis=2)
             floor["repairs"] = rng.exponential(settings.time_to_repair, size)
         self._initial_floor = floor
@@ -325,6 +358,17 @@ class Manufacturing(Dynamics):
         late = np.maximum(done - world["due"], 0.0) * exists
         tardiness = late.sum(axis=1) / exists.sum(axis=1)
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
+
+    def cut_off_share(self, world: World) -> np.ndarray:
+        """Return the share of the operations that have not started."""
+        return 1.0 - world["begun"].sum(axis=1) / np.count_nonzero(world["times"], axis=(1, 2))
+
+    def data_records(self) -> Records | None:
+        """Return the shops of the file."""
+        if not (shops := self.settings.read()):
+            return None
+        played = np.isin(np.arange(len(shops)), self._chosen)
+        return Records("shops", self.settings.orders, [shop.fingerprint for shop in shops], played)
 
     def _delay(self, world: World) -> np.ndarray:
         """Return a lower bound on the final makespan or tardiness, given the decisions made so far.

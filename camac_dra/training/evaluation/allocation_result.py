@@ -6,7 +6,7 @@ The table fits an 80-column terminal.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
@@ -16,6 +16,7 @@ from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
+from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.savings import AGENTS, Savings
 from camac_dra.training.evaluation.verdict import (
@@ -32,6 +33,7 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
 _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
+_MIN_CUT_OFF = 0.0005  # a smaller share of the data would be shown as 0.0 %
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = (
@@ -64,6 +66,7 @@ class Comparison(ComparisonResult):
     run: str = "RUN"  # run directory of the evaluated policy
     savings: Savings | None = field(default=None, init=False)  # see `PricedComparison`
     action_mode: str | None = None  # of the trained agents
+    audit: DataAudit = field(default_factory=DataAudit)
 
     @property
     def simple_rule(self) -> Row | None:
@@ -81,7 +84,25 @@ class Comparison(ComparisonResult):
     def verdict(self) -> Verdict | None:
         """The verdict against the best simple rule and the untrained agents; None without baselines."""
         run = self.run if is_trained(next(iter(self.rows.values()))) else None
-        return self._decide([name for name in self.left_out if name not in AGENTS], run)
+        return self._qualified(self._decide([name for name in self.left_out if name not in AGENTS], run))
+
+    def _qualified(self, verdict: Verdict | None) -> Verdict | None:
+        """Return a verdict that says whether trained agents got it on held-out data."""
+        if verdict is None or verdict.subject not in AGENTS:
+            return verdict
+        return replace(verdict, held_out=self.audit.held_out)
+
+    def data_caveats(self) -> list[str]:
+        """Return the sentences on test data that were cut off, replayed or trained on."""
+        caveats = list(self.audit.caveats(trained=is_trained(next(iter(self.rows.values())))))
+        shares = {name: row.measures.get("cut_off", 0.0) for name, row in self.rows.items()}
+        if names := [name for name, share in shares.items() if share >= _MIN_CUT_OFF]:
+            affected = "every policy" if len(names) == len(shares) else ", ".join(names)
+            caveats.append(
+                f"Cut off: the episodes of {affected} end with up to {100 * max(shares.values()):.1f} % of "
+                "their data unplayed. Raise environment.max_episode_length."
+            )
+        return caveats
 
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         if (rival := self.simple_rule) is None:
@@ -114,6 +135,7 @@ class Comparison(ComparisonResult):
         return {
             "num_episodes": self.num_episodes,
             "seed": self.seed,
+            **self.audit.to_dict(),
             "optimum": None if optimum is None else float(optimum.mean()),
             "optimum_gap": self.reference.gap,
             "optimum_unknown_because": self.reference.unknown_because,
@@ -125,7 +147,9 @@ class Comparison(ComparisonResult):
 
     def caption(self) -> str:
         """Return the text below the table: the verdict, followed by the footnotes."""
-        conclusion = [] if self.verdict is None else [answer(self), *advice(self), ""]
+        conclusion = self.data_caveats()
+        if self.verdict is not None:
+            conclusion = [answer(self), *conclusion, *advice(self), ""]
         return "\n".join([*conclusion, notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
@@ -151,13 +175,14 @@ class Comparison(ComparisonResult):
         problem = config.environment.held_out()
         row = self.rows[policy.name]
         sections, tables = self._example_episode(config, policy)
-        unseen = ", not seen in training" if is_trained(row) else ""
+        unseen = ", not seen in training" if is_trained(row) and self.audit.held_out else ""
         finding = Finding(
             f"{title}: {describe_problem(problem)}, in {self.num_episodes} test episodes of "
             f"{problem.max_episode_length} steps{unseen}",
             _headline(self, row),
             answer(self),
             [
+                *self.data_caveats(),
                 *deploy_advice(self.verdict),
                 *advice(self),
                 *([SINGLE_RUN_NOTE] if is_trained(row) and row.runs == 1 else []),
@@ -275,9 +300,9 @@ def advice(comparison: Comparison) -> list[str]:
     baseline = comparison.rows[verdict.rival]
     if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
         explanation = (
-            "Perhaps capacity was never scarce in the held-out period, for example because it was a weekend."
+            "Perhaps capacity was never scarce in the test period, for example because it was a weekend."
             if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
-            else "Capacity was so scarce in the held-out period that no policy can do better."
+            else "Capacity was so scarce in the test period that no policy can do better."
         )
         explanation += (
             " If capacities were guessed, put the real ones into environment.resource_limits and train again."

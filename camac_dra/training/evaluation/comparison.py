@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.allocation_result import Comparison
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
@@ -19,6 +20,7 @@ from camac_dra.training.evaluation.episodes import (
     summarise,
     validation_episodes,
 )
+from camac_dra.training.evaluation.held_out import audit_episodes, training_config
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
@@ -56,8 +58,9 @@ def compare(
     by_name: dict[str, list[EvaluationResult]] = {}
     for policy in policies:
         by_name.setdefault(policy.name, []).append(evaluate(policy, config, num_episodes, seed))
-    rows = {name: summarise(runs, reference) for name, runs in by_name.items()}
-    return Comparison(rows, reference, num_episodes, seed)
+    audit = audit_episodes(environment_section(config), num_episodes, seed, training_config(policies[0]))
+    rows = {name: summarise(runs, reference, audit.instances) for name, runs in by_name.items()}
+    return Comparison(rows, reference, num_episodes, seed, audit=audit)
 
 
 def evaluate_against_baselines(

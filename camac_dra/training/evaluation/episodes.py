@@ -112,7 +112,7 @@ class Row(Method):
     measures: dict[str, float]
     share_of_oracle: float | None  # sum of the efficiencies over the sum of the optima
     interval: Interval | None  # interquartile mean of the episodes' shares and its bootstrap interval
-    scores: tuple[float, ...]  # (E,) the efficiency of each episode, averaged over the runs
+    scores: tuple[float, ...]  # the efficiency of each distinct episode, averaged over the runs
 
     def to_dict(self) -> dict[str, Any]:
         """Return the row as plain values."""
@@ -164,7 +164,7 @@ def evaluate(
         env.whole_episodes = True
         if preference is not None:
             env.set_preference(preference)
-        env.reset(_batch_seed(seed, index))
+        env.reset(batch_seed(seed, index))
         _seed_actions(policy, seed)
         policy.begin(env)
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
@@ -186,7 +186,7 @@ def evaluate(
     )
 
 
-def _batch_seed(seed: int, index: int) -> int:
+def batch_seed(seed: int, index: int) -> int:
     """Return ``seed`` for the first batch, and for later ones a seed that no setting can name."""
     return seed + (index << 32) if index else seed
 
@@ -267,7 +267,15 @@ def best_simple_rule(rules: Sequence[Row]) -> Row:
     return max(simple or rules, key=lambda row: row.measures["efficiency"])
 
 
-def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
+def merge_replays(values: np.ndarray, instances: Sequence[int]) -> np.ndarray:
+    """Average ``values`` (..., E) over the episodes that replay one of the `DataAudit.instances`."""
+    distinct = dict.fromkeys(instances)
+    if len(distinct) == len(instances):
+        return values
+    return np.stack([values[..., np.equal(instances, each)].mean(axis=-1) for each in distinct], axis=-1)
+
+
+def summarise(runs: Sequence[EvaluationResult], reference: Reference, instances: Sequence[int] = ()) -> Row:
     """Aggregate the runs of one method into a row of the comparison table.
 
     Each run is the evaluation of one policy, for example one per training seed. All runs must use the same
@@ -276,20 +284,22 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
     The row includes a bootstrap confidence interval for the fraction of the optimum achieved. With a single
     run, the bootstrap resamples the episodes. With several runs, it keeps the episodes fixed, and resamples
     the runs' results within each episode. The interval ignores episodes whose optimum is negative or close to
-    zero.
+    zero. Replays of one of the ``instances`` are one sample; see `merge_replays`.
     """
     first = runs[0]
     means = [run.means() for run in runs]
     measures = {name: float(np.mean([run_means[name] for run_means in means])) for name in means[0]}
     efficiency = np.stack([run.efficiency for run in runs])  # (M, E)
+    samples = merge_replays(efficiency, instances)
     optimum = reference.optimum
     share = interval = None
     if optimum is not None:
         if optimum.sum() > 0.0:
             share = float(efficiency.mean(axis=0).sum() / optimum.sum())
+        optimum = merge_replays(optimum, instances)
         included = optimum > _MIN_OPTIMUM * np.abs(optimum).mean()
         if included.any():
-            shares = efficiency[:, included] / optimum[included]  # (M, E)
+            shares = samples[:, included] / optimum[included]  # (M, E)
             if shares.size > 1:  # a single sample gives no estimate of the error
                 rng = np.random.default_rng(_BOOTSTRAP_SEED)
                 interval = stratified_bootstrap_interval(shares if len(runs) > 1 else shares[0], rng)
@@ -299,7 +309,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
         measures=measures,
         share_of_oracle=share,
         interval=interval,
-        scores=tuple(efficiency.mean(axis=0).tolist()),
+        scores=tuple(samples.mean(axis=0).tolist()),
     )
 
 

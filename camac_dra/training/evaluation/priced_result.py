@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rich.table import Table
@@ -32,7 +32,7 @@ class PricedComparison(Comparison):
     savings: Savings = field()  # without the inherited default
 
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
-        return self.savings.verdict(left_out, run)
+        return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the comparison as JSON-serialisable values."""
@@ -40,10 +40,11 @@ class PricedComparison(Comparison):
 
     def table(self, *, brief: bool = False) -> Table:
         """Return the savings as a table for the terminal; if ``brief``, without the seed and footnotes."""
-        title = span(self.savings) if brief else f"{span(self.savings)}, seed {self.seed}"
+        period = span(self.savings, self.audit.adjective)
+        title = period if brief else f"{period}, seed {self.seed}"
         definitions = [] if brief else footnotes(self.savings)
         unknown = [] if self.reference.optimum is not None else [describe_optimum(self.reference)]
-        notes = [*self._backlog_caution(), *definitions, *unknown, *remarks(self)]
+        notes = [*self.data_caveats(), *self._backlog_caution(), *definitions, *unknown, *remarks(self)]
         return savings_table(self.savings, self.verdict, title, notes)
 
     def _backlog_caution(self) -> list[str]:
@@ -66,10 +67,11 @@ class PricedComparison(Comparison):
         unknown = self.reference.unknown_because
         notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(self)]
         finding = Finding(
-            f"{title}: {describe_problem(problem)}, in {span(savings)}",
+            f"{title}: {describe_problem(problem)}, in {span(savings, self.audit.adjective)}",
             savings_report.headline(savings, verdict),
             savings_report.lead(savings, verdict),
             [
+                *self.data_caveats(),
                 *cautions(savings),
                 *self._backlog_caution(),
                 *deploy_advice(verdict),

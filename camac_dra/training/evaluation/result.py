@@ -8,6 +8,7 @@ from typing import Any
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.reporting.page import Page
 from camac_dra.utils.reporting.progress import make_result_table
@@ -25,6 +26,7 @@ class ComparisonResult(ABC):
 
     num_episodes: int
     seed: int
+    audit: DataAudit = DataAudit()
 
     @property
     @abstractmethod
@@ -62,7 +64,8 @@ class ComparisonResult(ABC):
     def table(self) -> Table:
         """Return the comparison as a terminal table, with the evaluated policy highlighted."""
         headings, rows = self.cells()
-        title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
+        episodes = "episode" if self.num_episodes == 1 else "episodes"
+        title = f"{self.num_episodes} {self.audit.adjective} {episodes}, seed {self.seed}"
         commands = [] if self.verdict is None else self.verdict.terminal_lines()
         return make_result_table(
             headings, rows, rows[0][0], title=title, caption=self.caption(), commands=commands

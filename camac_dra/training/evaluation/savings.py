@@ -14,7 +14,7 @@ import numpy as np
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
-from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
+from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, merge_replays
 from camac_dra.training.evaluation.ledger import Ledger, strongest
 from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
 
@@ -116,6 +116,7 @@ class Savings:
     period: str  # "week", "day" or "period"
     period_steps: int  # the last period may be shorter
     tolerance: float  # gains that differ by less are equal
+    instances: tuple[int, ...] = ()  # see `DataAudit`
 
     @classmethod
     def of(
@@ -193,7 +194,7 @@ class Savings:
         length = max(self.period_steps, ledger.deadline, round(ledger.steps_per_day or 1))
         count = len(leads) // length
         if count < 2:
-            return leads.sum(axis=0), "episode"
+            return merge_replays(leads.sum(axis=0), self.instances), "episode"
         totals = np.array([part.sum() for part in np.array_split(leads.mean(axis=1), count)])
         return count * totals, self.period if length == self.period_steps else "period"
 

@@ -150,7 +150,7 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
     text = (
         f"With {noun(row)}, work runs at a mean {signal} of {format_compact(paid, 3)}{measured_in}, "
         f"compared with {format_compact(baseline_paid, 3)} if all work runs at once. "
-        "The chart shows the middle of the held-out period."
+        "The chart shows the middle of the test period."
     )
     marks = [(step, f"{label} {step // unit + daily}", "") for step in _evenly_spaced(steps[::unit], 4)]
     if daily and (times := baseline.ledger.times):
@@ -216,7 +216,7 @@ def _ranking_section(savings: Savings, verdict: Verdict | None, remarks: Sequenc
     subject = savings.subject
     policies = savings.rows.values()
     table = PageTable(
-        "Results on the same held-out period",
+        "Results on the same test period",
         headings,
         rows,
         full_name(subject),

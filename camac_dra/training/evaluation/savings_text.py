@@ -124,8 +124,8 @@ def percent(share: float, decimals: int = 1) -> str:
     return "–" if math.isnan(share) else f"{round(100 * share, decimals) + 0.0:.{decimals}f} %"
 
 
-def span(savings: Savings) -> str:
-    """Return a phrase that says how much held-out data was evaluated, with its dates if it has any."""
+def span(savings: Savings, adjective: str = "held-out") -> str:
+    """Return a phrase that says how much data was evaluated, with its dates if it has any."""
     ledger = savings.at_once.ledger
     steps, episodes = ledger.cost.shape
     count = steps
@@ -137,9 +137,9 @@ def span(savings: Savings) -> str:
         count = round(steps / ledger.steps_per_day)
         unit = "day"
     unit += "s" * (count != 1)
-    length = f"{count:,} held-out {unit}"
+    length = f"{count:,} {adjective} {unit}"
     if episodes > 1:
-        length = f"{episodes} held-out episodes of {count:,} {unit} (means)"
+        length = f"{episodes} {adjective} episodes of {count:,} {unit} (means)"
     if not ledger.times:
         return length
     dates = f"from {format_date(ledger.times[0])} to {format_date(ledger.times[-1])}"

@@ -12,7 +12,7 @@ from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.allocation_result import Comparison, is_trained, remarks
-from camac_dra.training.evaluation.episodes import Row
+from camac_dra.training.evaluation.episodes import Row, merge_replays
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.savings import AGENTS
 from camac_dra.training.evaluation.schedules import gantt_chart
@@ -36,7 +36,6 @@ class ScheduleComparison(Comparison):
 
     schedules: Mapping[str, Sequence[Schedule]]  # by policy
     num_available: int  # shops in the file, of which the first ``num_episodes`` were played
-    num_trained_on: int | None = None  # played shops that are also training data; None if unknown
     sigma: float  # the uncertainty of the times
 
     @property
@@ -54,7 +53,9 @@ class ScheduleComparison(Comparison):
     def planner_verdict(self) -> Verdict | None:
         """The verdict against the best central planner, unless that is the rival of `verdict` too."""
         planner = self._best_baseline(central=True)
-        return None if planner is None or planner is self.simple_rule else self._against(planner)
+        if planner is None or planner is self.simple_rule:
+            return None
+        return self._qualified(self._against(planner))
 
     @property
     def verdicts(self) -> list[Verdict]:
@@ -73,6 +74,7 @@ class ScheduleComparison(Comparison):
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         pairs = zip(self.schedules[rival.name], self.schedules[self._subject.name], strict=True)
         leads = np.array([theirs.gap - ours.gap for theirs, ours in pairs])
+        leads = merge_replays(leads, self.audit.instances)
         return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0, left_out=left_out)
 
     def evaluation(self) -> dict[str, Any]:
@@ -93,7 +95,6 @@ class ScheduleComparison(Comparison):
         return super().to_dict() | {
             "gap_reference": self.gap_reference,
             "planner_verdict": self.planner_verdict and self.planner_verdict.to_dict(),
-            "num_trained_on": self.num_trained_on,
             "instances": shops,
         }
 
@@ -159,7 +160,7 @@ class ScheduleComparison(Comparison):
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
         if self.num_episodes < self.num_available:
             shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
-        return shops + ", not seen in training" * (is_trained(self._subject) and self.num_trained_on == 0)
+        return shops + ", not seen in training" * (is_trained(self._subject) and bool(self.audit.held_out))
 
     def _answer(self) -> str:
         subject = "The trained agents end" if is_trained(self._subject) else f"{self._subject.name} ends"
@@ -169,10 +170,7 @@ class ScheduleComparison(Comparison):
         return f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."
 
     def _caveats(self) -> Iterator[str]:
-        if self.num_trained_on and is_trained(self._subject):
-            yield f"Not held out: the agents were trained on {self.num_trained_on} of these shops."
-        if self.num_trained_on is None and is_trained(self._subject):
-            yield "These shops may be training data: the training file is gone or has changed."
+        yield from self.data_caveats()
         if self.gap_reference != "best_known" and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
         if self.sigma:

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from camac_dra.training.evaluation.held_out import audit_comparison
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -115,7 +116,7 @@ class Task(ABC):
         episodes = self.config.training.evaluation_episodes
         return (
             f"Comparing with {self.describe_baselines(heuristics)} "
-            f"on {episodes} held-out episode{'s' * (episodes > 1)}"
+            f"on {episodes} {audit_comparison(self.config).adjective} episode{'s' * (episodes > 1)}"
         )
 
     def describe_deployment(self) -> str | None:

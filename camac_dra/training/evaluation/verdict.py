@@ -23,6 +23,7 @@ _MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
 _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"
 _RELATIONS = {"win": "a win against", "tie": "a tie with", "loss": "a loss against"}
+_DATA = {True: "", False: " on training data", None: " on possible training data"}  # by ``held_out``
 
 Outcome = Literal["win", "tie", "loss"]
 
@@ -42,6 +43,7 @@ class Verdict:
     left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover
     run: str | None  # the run from which the rival can be deployed, if any
     beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
+    held_out: bool | None = True  # False if the subject was trained on the samples; None if that is unknown
 
     @classmethod
     def of(
@@ -96,8 +98,14 @@ class Verdict:
 
     @property
     def beats_all(self) -> bool:
-        """Whether the subject wins, an interval supports the win, and no rival was left out."""
-        return self.outcome == "win" and self.interval is not None and not self.left_out
+        """Whether the subject wins on held-out data, an interval supports that, and no rival was left out."""
+        is_supported = self.interval is not None and bool(self.held_out)
+        return self.outcome == "win" and is_supported and not self.left_out
+
+    @property
+    def phrase(self) -> str:
+        """The outcome in words, such as ``a win against fifo on training data``."""
+        return f"{_RELATIONS[self.outcome]} {self.rival}{_DATA[self.held_out]}"
 
     @property
     def is_inconclusive(self) -> bool:
@@ -126,7 +134,7 @@ class Verdict:
 
     def text(self) -> str:
         """Return the sentences that state the outcome and the evidence for it."""
-        result = f"Verdict: {_RELATIONS[self.outcome]} {self.rival}."
+        result = f"Verdict: {self.phrase}."
         lead = f"The lead is {self._format(self.lead)} {self.unit}"
         sentences = [result, f"{lead}, but a single {self.sample} gives no interval, so it may be chance."]
         if self.interval is not None:
@@ -137,7 +145,9 @@ class Verdict:
             if self.outcome == "tie" and not low <= 0.0 <= high:
                 sentences.append("That is too small to matter.")
         if self.is_inconclusive:
-            sentences.append("There is too little held-out data to tell them apart.")
+            sentences.append(
+                f"There is too little {'held-out ' * bool(self.held_out)}data to tell them apart."
+            )
         if self.beaten:
             sentences.append(f"The agents beat {self.beaten}, but training is not shown to be the reason.")
         if self.left_out:
@@ -164,7 +174,7 @@ def ranking_heading(verdict: Verdict | None) -> str:
     """Return the heading of a report's table of all policies."""
     if verdict is None:
         return "Results by policy"
-    return f"The result is {_RELATIONS[verdict.outcome]} {verdict.rival}"
+    return f"The result is {verdict.phrase}"
 
 
 def _margin_of_error(samples: np.ndarray) -> float | None:

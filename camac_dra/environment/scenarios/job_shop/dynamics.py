@@ -13,6 +13,7 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
@@ -156,6 +157,12 @@ class JobShop(Dynamics):
         served[finished] = world["operation_counts"][finished]
         lost[finished] = served[finished] * self.figures(after)["gap"][finished, None, None]
         return after, Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
+
+    def data_records(self) -> Records | None:
+        """Return the shops of the file."""
+        if not self._file:
+            return None
+        return Records("shops", self.settings.orders, [shop.fingerprint for shop in self._file])
 
     def is_finished(self, world: World) -> bool:
         """Return whether every shop is done."""

@@ -17,6 +17,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Offer, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
 from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
 from camac_dra.tables.trace_cache import read_cached
@@ -167,6 +168,14 @@ class SessionsDynamics(Queues):
             for j in np.flatnonzero(self.table.episode == day):
                 self._occupant[self.table.first[j] : self.table.last[j], env_index, self.table.agent[j]] = j
         return super().begin(rng, episode)
+
+    def data_records(self) -> Records:
+        """Return the sessions, each identified by its station, its day and its arrival in seconds."""
+        table = self.table
+        stations = np.array(table.stations)[table.agent].tolist()
+        seconds = np.round(3600.0 * self.slot_hours * table.arrival).tolist()
+        keys = list(zip(stations, table.midnights.date[table.episode], seconds, strict=True))
+        return Records("sessions", self.settings.sessions, keys, np.isin(table.episode, self.days))
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
         """Return the recorded events of step ``time``, such as arrivals, departures and prices."""

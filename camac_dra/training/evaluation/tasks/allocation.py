@@ -18,6 +18,7 @@ from camac_dra.training.evaluation.baseline_results import (
     run_baselines,
 )
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
+from camac_dra.training.evaluation.held_out import audit_comparison
 from camac_dra.training.evaluation.policy_jobs import PolicyJob, has_starting_weights
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
@@ -110,11 +111,13 @@ class AllocationTask(Task):
             begin_stage(UNTRAINED)
             results.append(policy_result(PolicyJob(untrained=True), policy, self.config, background))
         results += [result for result in baselines.results if result.name != policy.name]
-        rows = {result.name: summarise([result], baselines.reference) for result in results}
+        audit = audit_comparison(self.config, policy, run)
+        rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
+        left_out |= baselines.left_out
         played = len(results[0].efficiency)
         return self._comparison_factory(results, baselines)(
-            rows, baselines.reference, played, seed, left_out | baselines.left_out, run, action_mode=mode
+            rows, baselines.reference, played, seed, left_out, run, action_mode=mode, audit=audit
         )
 
     def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -13,14 +12,10 @@ from camac_dra.training.evaluation.baseline_results import BaselineResults
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
-from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.shipping import data_digests
 
 if TYPE_CHECKING:
-    from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.evaluation.allocation_result import Comparison
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.utils.shop import Shop
 
 
@@ -68,33 +63,6 @@ class SchedulingTask(AllocationTask):
             sigma=_options(self.config.environment.held_out()).sigma,
         )
 
-    def compare(
-        self,
-        policy: RequestPolicy,
-        heuristics: Sequence[str],
-        run: str,
-        learning: RequestPolicy | None,
-        background: BaselineProcess | None,
-    ) -> Comparison:
-        """Compare the policies' schedules, and count the shops that are not held out."""
-        comparison: Any = super().compare(policy, heuristics, run, learning, background)
-        shops = [schedule.shop for schedule in comparison.schedules[policy.name]]
-        return replace(comparison, num_trained_on=self._count_trained_on(shops, run))
-
-    def _count_trained_on(self, shops: Sequence[Shop], run: str) -> int | None:
-        """Return how many of ``shops`` are also training data, or None if that file is gone or changed."""
-        from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
-
-        path = _options(self.config.environment).orders
-        folder = find_run_directory(run)
-        if folder is not None and recorded_data(folder).get(path) != data_digests(self.config).get(path):
-            return None
-        try:
-            training = set(map(_contents, _shops_in(self.config.environment)))
-        except CamacError:
-            return None
-        return sum(_contents(shop) in training for shop in shops)
-
 
 def _options(problem: EnvironmentConfig) -> Any:
     return dynamics_class(problem).options_of(problem)
@@ -102,7 +70,3 @@ def _options(problem: EnvironmentConfig) -> Any:
 
 def _shops_in(problem: EnvironmentConfig) -> Sequence[Shop]:
     return _options(problem).read()
-
-
-def _contents(shop: Shop) -> bytes:
-    return shop.order.tobytes() + shop.machine.tobytes() + shop.time.tobytes()

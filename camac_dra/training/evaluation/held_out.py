@@ -1,0 +1,189 @@
+"""The one place that decides whether test episodes are held out, and how many of them are distinct.
+
+Recorded data are compared by content, see `Dynamics.data_records`. Generated episodes are held out by their
+seed, unless nothing in them is random.
+
+Axes: E test episodes, B episodes of a batch, J records.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import dataclass, fields, is_dataclass, replace
+from itertools import compress, groupby
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.dynamics_api import Dynamics, Records, dynamics_class, fit_to_data
+from camac_dra.environment.rewards.objective import drawn_weights
+from camac_dra.environment.settings import generators
+from camac_dra.training.evaluation.episodes import batch_seed
+from camac_dra.utils.errors import CamacError
+from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.shipping import data_digests
+
+
+@dataclass(frozen=True)
+class DataAudit:
+    """The data behind a comparison's episodes. The default describes generated, distinct episodes."""
+
+    unit: str = "episodes"  # of the three counts
+    num_played: int = 0
+    num_unplayed: int = 0  # test data that no episode reaches
+    num_trained_on: int | None = 0  # among the played ones; None if the training data are unavailable
+    instances: tuple[int, ...] = ()  # (E,) replays of one instance have the same number
+
+    @property
+    def held_out(self) -> bool | None:
+        """Whether none of the played data are training data, or None if that is unknown."""
+        return None if self.num_trained_on is None else not self.num_trained_on
+
+    @property
+    def adjective(self) -> str:
+        """The word that titles put before "episodes"."""
+        return "held-out" if self.held_out else "test"
+
+    def caveats(self, *, trained: bool) -> Iterator[str]:
+        """Yield the sentences that limit a result. Training data matter only to ``trained`` agents."""
+        if trained and self.num_trained_on is None:
+            yield f"These {self.unit} may be training data: the training file is gone or has changed."
+        if trained and self.num_trained_on:
+            yield (
+                f"Not held out: the agents were trained on {self.num_trained_on:,} of these {self.unit} "
+                f"({self.num_played:,} in all). Evaluate them on other data."
+            )
+        if (distinct := len(set(self.instances))) < len(self.instances):
+            yield (
+                f"The {len(self.instances)} episodes replay {distinct} instance{'s' * (distinct > 1)}. "
+                "Replays count as one sample."
+            )
+        if self.num_unplayed:
+            yield (
+                f"The episodes leave out {self.num_unplayed:,} of the test data's "
+                f"{self.num_played + self.num_unplayed:,} {self.unit} (training.evaluation_episodes, "
+                "environment.max_episode_length)."
+            )
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the entries of ``comparison.json``."""
+        return {
+            "held_out": self.held_out,
+            "data_unit": self.unit,
+            "num_played": self.num_played,
+            "num_unplayed": self.num_unplayed,
+            "num_trained_on": self.num_trained_on,
+        }
+
+
+def training_config(policy: object) -> Config | None:
+    """Return the configuration with which ``policy`` was trained, if it has one."""
+    config = getattr(policy, "config", None)
+    return config if isinstance(config, Config) else None
+
+
+def audit_comparison(config: Config, policy: object = None, run: str | None = None) -> DataAudit:
+    """Audit the test episodes of ``config``, against the training data of ``policy`` or else its own."""
+    episodes = config.training.evaluation_episodes, config.training.evaluation_seed
+    return audit_episodes(config.environment.held_out(), *episodes, training_config(policy) or config, run)
+
+
+def audit_episodes(
+    problem: EnvironmentConfig, num_episodes: int, seed: int, training: Config | None, run: str | None = None
+) -> DataAudit:
+    """Audit the episodes that `evaluate` plays with the same arguments, without running a policy.
+
+    ``run`` is the folder of the ``training``, whose digests show whether a file has changed since.
+    """
+    if problem.factory is not None:
+        return DataAudit()
+    fingerprints, batches = _survey(problem, num_episodes, seed)
+    played = [key for records in batches for key in _played_keys(records)]
+    audit = DataAudit(
+        unit=batches[0].unit if batches else "episodes",
+        num_played=len(played if batches else fingerprints),
+        num_unplayed=sum(len(records.keys) for records in batches) - len(played),
+        instances=tuple(np.unique(fingerprints, return_inverse=True)[1].tolist()),
+    )
+    # Another scenario shares no data with this one, and its code may be untrusted.
+    if training is None or training.environment.dynamics.kind != problem.dynamics.kind:
+        return audit
+    try:
+        if batches:
+            return replace(audit, num_trained_on=_count_trained_on(played, training, run))
+        return replace(audit, num_trained_on=len(fingerprints) * _is_same_instance(problem, training))
+    except CamacError:
+        return replace(audit, num_trained_on=None)
+
+
+def _survey(problem: EnvironmentConfig, num_episodes: int, seed: int) -> tuple[list[str], list[Records]]:
+    """Return each episode's fingerprint, and the records of each batch that has any."""
+    fingerprints = []
+    batches = []
+    for index, (part, size) in enumerate(dynamics_class(problem).evaluation_batches(problem, num_episodes)):
+        dynamics = _build(part, size)
+        fingerprints += _fingerprints(dynamics, batch_seed(seed, index))
+        if (records := dynamics.data_records()) is not None:
+            batches.append(records)
+    return fingerprints, batches
+
+
+def _build(problem: EnvironmentConfig, num_envs: int) -> Dynamics:
+    problem = fit_to_data(problem)
+    return dynamics_class(problem)(problem, Constraints.from_config(problem), num_envs)
+
+
+def _played_keys(records: Records) -> Sequence[Hashable]:
+    return records.keys if records.played is None else list(compress(records.keys, records.played))
+
+
+def _count_trained_on(keys: Sequence[Hashable], training: Config, run: str | None) -> int | None:
+    """Return how many ``keys`` are in the training data, or None if their file has changed."""
+    from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
+
+    if (records := _build(training.environment, 1).data_records()) is None:
+        return 0
+    if run is not None and (folder := find_run_directory(run)) is not None:
+        digest = data_digests(training).get(records.path)
+        if recorded_data(folder).get(records.path, digest) != digest:
+            return None
+    known = set(records.keys)
+    min_run = min(records.min_run, len(keys), len(known))
+    lengths = (len(list(group)) for is_known, group in groupby(key in known for key in keys) if is_known)
+    return sum(length for length in lengths if length >= min_run)
+
+
+def _is_same_instance(problem: EnvironmentConfig, training: Config) -> bool:
+    """Return whether generated episodes are all the same, and the same as those of the ``training``."""
+    probes = 8
+    ours = set(_fingerprints(_build(problem, probes), 0))
+    return len(ours) == 1 and ours == set(_fingerprints(_build(training.environment, probes), 1))
+
+
+def _fingerprints(dynamics: Dynamics, seed: int) -> list[str]:
+    """Begin the episodes of ``reset(seed)``, and hash their start and their events until all differ."""
+    rng = generators(seed)["exogenous"]
+    weights = drawn_weights(dynamics.problem, rng, dynamics.num_envs)
+    hashes = [hashlib.sha256(row.tobytes()) for row in weights]
+    _update(hashes, dynamics.begin(rng, 0))
+    for time in range(dynamics.episode_length):
+        _update(hashes, dynamics.draw(rng, time))
+        if len({each.digest() for each in hashes}) == len(hashes):
+            break
+    return [each.hexdigest() for each in hashes]
+
+
+def _update(hashes: Sequence[Any], tree: Any) -> None:
+    """Add each episode's part of an array (B or 1, ...), or of a container of arrays, to its hash."""
+    if is_dataclass(tree):
+        tree = [getattr(tree, field.name) for field in fields(tree)]
+    if isinstance(tree, dict | list | tuple):
+        for part in tree.values() if isinstance(tree, dict) else tree:
+            _update(hashes, part)
+    elif tree is not None:
+        array = np.asarray(tree)
+        is_batched = array.shape[:1] == (len(hashes),)
+        for index, each in enumerate(hashes):
+            each.update(array[index : index + 1].tobytes() if is_batched else array.tobytes())
