@@ -47,7 +47,7 @@ from trade_offs import CONDITIONED, SWEEP, Box, ParetoStudy, Point
 from camac_dra.environment.rewards.reward import check_objective_weights
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import parse_arguments, path_option, run_command
+from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema.environment import OBJECTIVES
@@ -248,7 +248,7 @@ def main() -> int:
     options, settings = _parse_options()
     quiet_ray()
     overrides = {**(QUICK if options.quick else {}), **settings}
-    config = build_config(options.config, overrides)
+    config = build_config(options.config, overrides, options.size)
     weights = (
         simplex_lattice(len(OBJECTIVES), options.weights)
         if options.weight is None
@@ -271,10 +271,12 @@ def _parse_options() -> tuple[argparse.Namespace, dict[str, Any]]:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
     parser.add_argument(
         "--config",
+        "--scenario",
         **path_option(
             "FILE", "Read the problem from this configuration (default: pareto.yaml).", default=str(CONFIG)
         ),
     )
+    parser.add_argument("--size", **SIZE)
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument(
         "--sweep", action="store_true", help="Train only the sweep, which has one policy per weight vector."

@@ -26,7 +26,7 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 from camac_dra.training.studies.search import BEST, RESULTS, Search, Trial, num_grid_points, read_space
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.command_line import parse_arguments, path_option, run_command
+from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
@@ -43,7 +43,7 @@ def _run(arguments: list[str]) -> int:
     options, overrides = parse_arguments(_parser(), arguments)
     if options.samples < 1:
         raise ConfigurationError(f"--samples: must be at least 1, got {options.samples}")
-    config = build_config(options.config, overrides)
+    config = build_config(options.config, overrides, options.size)
     space = read_space(options.space, config)
     folder = Path(options.output)
     search = Search(config, space, folder, options.samples)
@@ -64,6 +64,7 @@ def _parser() -> argparse.ArgumentParser:
         "--scenario",
         **path_option("FILE", "Tune this configuration instead of the default problem."),
     )
+    parser.add_argument("--size", **SIZE)
     parser.add_argument("--space", **path_option("FILE", "Read the search space from FILE.", required=True))
     parser.add_argument(
         "--samples",

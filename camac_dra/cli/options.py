@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from camac_dra.utils.command_line import flag, option, path_option
+from camac_dra.utils.command_line import SIZE, flag, option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 
 CONFIG = {
@@ -19,9 +19,7 @@ CONFIG = {
         "Load a built-in scenario instead of a --config file. The 'scenarios' command lists the names.",
         dest="config",
     ),
-    "--size": option(
-        "NAME", "Use one of the variants listed under 'sizes' in the configuration, such as 'full'."
-    ),
+    "--size": SIZE,
 }
 
 

@@ -12,7 +12,9 @@ from camac_dra.utils.config.config_loader import build_config
 
 OPTIONS = {
     "config": path_option(
-        "FILE", "Check this YAML or JSON file, or the built-in configuration with this name."
+        "FILE",
+        "Check this YAML or JSON file, or the built-in configuration with this name. "
+        "It may also be given as --config or --scenario.",
     ),
     "--size": CONFIG["--size"],
     **DATA,

@@ -16,7 +16,14 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, make_parser, path_option, run_subcommand
+from camac_dra.utils.command_line import (
+    SETTINGS_HELP,
+    SIZE,
+    Command,
+    make_parser,
+    path_option,
+    run_subcommand,
+)
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
@@ -25,7 +32,7 @@ from camac_dra.utils.schema.catalog import file_schema, settings_page
 
 
 def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    build_config(args.file, overrides)
+    build_config(args.file, overrides, args.size)
     print(f"{args.file}: valid")
     return 0
 
@@ -51,7 +58,7 @@ COMMANDS = {
     "validate-config": Command(
         _validate,
         "Check that a configuration file is valid.",
-        {"file": path_option("FILE", "Check this YAML or JSON file.")},
+        {"file": path_option("FILE", "Check this YAML or JSON file."), "--size": SIZE},
         epilog=SETTINGS_HELP,
     ),
     "schema": Command(_write, "Print the JSON schema of configuration files, for use in editors.", OUTPUT),

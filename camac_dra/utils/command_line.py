@@ -75,6 +75,9 @@ def flag(summary: str) -> dict[str, Any]:
     return {"action": "store_true", "help": summary}
 
 
+SIZE = option("NAME", "Use one of the variants listed under 'sizes' in the configuration, such as 'full'.")
+
+
 def module_command(module: str, *arguments: object) -> str:
     """Return a shell command that runs a module with the current Python interpreter.
 
@@ -113,8 +116,9 @@ def run_subcommand(
         subparser.add_argument("-h", "--help", **_HELP)
         for argument, options in command.arguments.items():
             subparser.add_argument(argument, **options)
-    if argv and argv[0].startswith("validate"):  # these also accept their file as --config FILE
-        argv = [word.removeprefix("--config=") for word in argv if word != "--config"]
+    if argv and argv[0].startswith("validate"):  # these also accept their file as the value of an option
+        for name in ("--config", "--scenario"):
+            argv = [word.removeprefix(f"{name}=") for word in argv if word != name]
 
     def run() -> int:
         args, overrides = parse_arguments(parser, argv)

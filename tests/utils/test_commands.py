@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra import run
 from camac_dra.utils.__main__ import main
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.config.config_loader import build_config
@@ -27,6 +28,14 @@ def test_validate_config_exits_with_0_for_a_valid_file(
     assert main(["validate-config", *settings, "--config", path]) == 0
     assert capsys.readouterr().out == 3 * f"{path}: valid\n"
     assert main(["validate-config", path, "--config", path]) == 2
+
+
+@pytest.mark.parametrize(("program", "command"), [(run.main, "validate"), (main, "validate-config")])
+def test_validation_takes_a_scenario_and_a_size(program, command, capsys) -> None:
+    assert program([command, "--scenario", "iot"]) == 0
+    assert program([command, "--size", "full", "--scenario=iot"]) == 0
+    assert capsys.readouterr().out == 2 * "iot: valid\n"
+    assert program([command, "--scenario", "iot", "--size", "vast"]) == 2
 
 
 @pytest.mark.parametrize(
