@@ -49,6 +49,10 @@ class Effect:
     # Only with deadlines: (N, R) each, in `Constraints.unit` so that resources add up. No work counts twice.
     on_time: np.ndarray | None = None  # work served by its deadline
     late: np.ndarray | None = None  # work whose deadline passed in this step, or that was dropped
+    # Only in scenarios without plain queues: (N,) each, summed over resources in `Constraints.unit`. There, a
+    # maximum request is no demand: it may be one of several alternatives, or a supplier's whole stock.
+    arrived: np.ndarray | None = None  # new demand
+    met: np.ndarray | None = None  # demand served, new or old
 
     @property
     def conflict(self) -> bool:
@@ -186,7 +190,7 @@ class Plant(ABC):
         self._step += 1
         info = result.info
         on_time, late = self._timeliness(before, info)
-        return Effect(
+        effect = Effect(
             rewards=info["values"][0].copy(),
             grants=info["grants"][0].copy(),
             served=info["served"][0].copy(),
@@ -196,6 +200,12 @@ class Plant(ABC):
             on_time=on_time,
             late=late,
         )
+        if self.env.dynamics.has_patience:  # plain queues
+            return effect
+        if before.offer.pending is None:
+            effect = replace(effect, demand=(info["served"] + info["backlog"] + info["lost"])[0])
+        per_unit = 1.0 / self.env.constraints.unit
+        return replace(effect, arrived=info["demanded"][0] @ per_unit, met=effect.served @ per_unit)
 
     def _timeliness(
         self, before: EnvironmentState, info: Mapping[str, np.ndarray]

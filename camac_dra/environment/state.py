@@ -133,6 +133,7 @@ class StepOutcome:
             "load": resolution.load,
             "overload": resolution.overload,
             "grants": resolution.grants,
+            "demanded": outcome.demanded,
             "served": outcome.served,
             "backlog": outcome.waiting,
             "lost": outcome.lost,

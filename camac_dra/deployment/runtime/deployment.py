@@ -26,7 +26,7 @@ from camac_dra.deployment.runtime.agent_actor import BatchPolicy, HostSpec
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
 from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, DecisionInputs, merge_answers
 from camac_dra.deployment.runtime.fleet import Fleet
-from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, Shortfalls
+from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, count_problem
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
@@ -169,7 +169,7 @@ class Deployment:
             load_compiled_loops()
         self._start(specs, coordination.max_queue_size, say)
         self.telemetry = Telemetry(env.resource_ids, env.agent_ids, shadow=self.options.shadow)
-        self._shortfalls = Shortfalls(names, env.resource_ids, env.constraints.groups)
+        self._shortfalls = shortfalls_for(env)
         self._metrics = DecisionMetrics(names, env.resource_ids) if ray.is_initialized() else None
         if self._metrics is not None:
             self._cleanup.callback(self._metrics.close)
@@ -300,7 +300,7 @@ class Deployment:
         learning.save_if_due()
 
     def _record(self, record: DecisionRecord) -> None:
-        if not self.plant.env.dynamics.makes_schedules:  # every order is served in the end
+        if self._shortfalls is not None:
             self._shortfalls.add(record)
         if self._metrics is not None:
             self._metrics.add(record)
@@ -359,7 +359,7 @@ class Deployment:
         """Return a summary of all decisions so far."""
         seconds = time.monotonic() - self._started
         fleet = self.fleet
-        shortfalls = self._shortfalls.worst()
+        shortfalls = [] if self._shortfalls is None else self._shortfalls.worst()
         return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), shortfalls)
 
     def close(self) -> None:

@@ -21,6 +21,7 @@ from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decision
 from camac_dra.deployment.runtime.gauges import Gauges
 from camac_dra.environment.allocation.groups import Groups
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.reports import escape_csv_cell
 
@@ -30,6 +31,7 @@ MAX_FILE_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.
 MAX_ROTATED_FILES = 7
 CAPACITY_EXHAUSTED = "the capacity was exhausted"
 REQUESTED_LESS = "it requested less, although capacity was available"
+REQUESTS_FELL_SHORT = "it requested too little or too late"
 GRANT_UNUSABLE = "the plant could not use the whole grant, for example because pods did not fit"
 SHADOW_ONLY = "the plant did not run the work in time (in shadow mode, the agents have no control)"
 _FULL = 1.0 - 1e-6
@@ -90,7 +92,7 @@ class Shortfall:
     """
 
     agent: str
-    resource: str  # the resource with the largest shortfall
+    resource: str | None  # the resource with the largest shortfall; None: all resources together
     share: float  # mean fraction of its demand that was met; with deadlines, the fraction on time
     why: str  # the main cause
 
@@ -153,15 +155,12 @@ class Shortfalls:
         but not delivered, so its cause is the plant.
         """
         sources = record.decision.sources
-        full = self._groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)
-        scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
-            record.grants < _FULL * record.decision.requests
-        )  # (N, R)
+        scarce = _is_scarce(record, self._groups)
         self._scarce += scarce
         for source in set(sources.tolist()) - {ABSENT}:
             attributed = denied * (sources == source)[:, None]
             if source in FALLBACKS:
-                self._missed[f"it fell back to its fair share, since {FALLBACKS[source]}"] += attributed
+                self._missed[_explain_fallback(source)] += attributed
             else:
                 self._missed[CAPACITY_EXHAUSTED] += attributed * scarce
                 self._missed[REQUESTED_LESS] += attributed * ~scarce
@@ -191,6 +190,71 @@ class Shortfalls:
             for n, r in zip(agents, worst_resource[agents], strict=True)
             if shares[n, r] < _FULL
         ]
+
+
+class ScenarioShortfalls:
+    """Accumulates each agent's unmet demand as its scenario counts it, whichever resource serves it."""
+
+    def __init__(self, agents: Sequence[str], groups: Groups) -> None:
+        self._agents = agents
+        self._groups = groups
+        self._arrived, self._met = np.zeros((2, len(agents)))
+        # The demand that decisions left waiting or lost, by cause.
+        self._unserved: defaultdict[str, np.ndarray] = defaultdict(lambda: np.zeros(len(agents)))
+
+    def add(self, record: DecisionRecord) -> None:
+        """Add one decision, unless the plant failed."""
+        effect = record.effect
+        if effect is None or effect.arrived is None or effect.met is None:
+            return
+        self._arrived += effect.arrived
+        self._met += effect.met
+        unserved = (effect.demand - effect.served).sum(axis=1)  # (N,)
+        sources = record.decision.sources
+        for source in FALLBACKS.keys() & sources.tolist():
+            self._unserved[_explain_fallback(source)] += unserved * (sources == source)
+            unserved = unserved * (sources != source)
+        denied = self._is_denied(record)
+        self._unserved[REQUESTS_FELL_SHORT] += unserved * ~denied
+        self._unserved[CAPACITY_EXHAUSTED] += unserved * denied
+
+    def _is_denied(self, record: DecisionRecord) -> np.ndarray:
+        """Return which agents (N,) chose a scarce resource, or had only scarce ones to choose from."""
+        scarce = _is_scarce(record, self._groups)
+        offered = record.wanted > 0.0
+        chose_scarce = (scarce & (record.decision.requests > 0.0)).any(axis=1)
+        return np.logical_or(chose_scarce, offered.any(axis=1) & scarce.all(axis=1, where=offered))
+
+    def worst(self, count: int = 3) -> list[Shortfall]:
+        """Return the shortfalls of up to ``count`` agents, starting with the least served agent."""
+        shares = np.divide(self._met, self._arrived, out=np.ones_like(self._met), where=self._arrived > 0.0)
+        reasons = list(self._unserved)
+        unserved = np.array(list(self._unserved.values()))  # (reasons, N)
+        return [
+            Shortfall(self._agents[n], None, float(shares[n]), reasons[unserved[:, n].argmax()])
+            for n in np.argsort(shares, kind="stable")[:count]
+            if shares[n] < _FULL
+        ]
+
+
+def shortfalls_for(env: VectorEnvironment) -> Shortfalls | ScenarioShortfalls | None:
+    """Return the account of unmet demand that suits a scenario, or None if its agents only bid for turns."""
+    if env.dynamics.has_patience:  # plain queues
+        return Shortfalls(env.agent_ids, env.resource_ids, env.constraints.groups)
+    if env.config.mechanism == "highest_bid":
+        return None
+    return ScenarioShortfalls(env.agent_ids, env.constraints.groups)
+
+
+def _is_scarce(record: DecisionRecord, groups: Groups) -> np.ndarray:
+    """Return where (N, R) a request was cut, or one of the agent's groups had no capacity left."""
+    full = groups.load(record.grants[None]) >= _FULL * record.state.capacity  # (1, K, R)
+    was_cut = record.grants < _FULL * record.decision.requests
+    return np.logical_or(was_cut, groups.sum_over_groups(full.astype(float))[0] > 0.0)
+
+
+def _explain_fallback(source: str) -> str:
+    return f"it fell back to its fair share, since {FALLBACKS[source]}"
 
 
 class DecisionLog:

@@ -174,6 +174,9 @@ class Deployed:
             labels = ("Proposed allocation of", "proposed ●", "actual ○")
             compared = summary.applied_to
             curve_tags["actual allocation"] = f"applied/{name}"
+        elif summary.requested_by is not None:  # no queue belongs to this resource
+            labels = ("Allocation of", "granted ●", "requested ○")
+            compared = summary.requested_by
         heading, granted_label, other_label = labels
         columns = {
             other_label: [*compared[name].values()],

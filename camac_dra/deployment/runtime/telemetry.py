@@ -56,6 +56,7 @@ class Summary:
     late_decisions: int  # decisions in which an answer came too late
     got_least: Sequence[Shortfall]
     on_time: float | None = None  # share of served or overdue work that was on time; None: no deadlines
+    requested_by: dict[str, dict[str, float]] | None = None  # like ``granted_to``; None with plain queues
 
 
 class Telemetry:
@@ -76,11 +77,13 @@ class Telemetry:
         self._resources = list(resources)
         self._agents = list(agents)
         # Sums over all decisions, (N, R) each.
-        self._granted, self._applied, self._waiting = np.zeros((3, len(agents), len(resources)))
+        cells = (len(agents), len(resources))
+        self._requested, self._granted, self._applied, self._waiting = np.zeros((4, *cells))
         self._longest = 0.0
         self._late = 0
         self._episodes: deque[dict[str, float]] = deque(maxlen=_MAX_HISTORY)
         self._sums: defaultdict[str, float] = defaultdict(float)  # metric totals over all decisions
+        self._has_queues = True  # if not, the next two sum `Effect.met` and `Effect.arrived`
         self._served: np.ndarray | float = 0.0  # (N,) served fractions of demand, summed over steps
         self._wanted: np.ndarray | float = 0.0  # (N,) count of (step, resource) pairs with demand
         self._on_time_work = 0.0
@@ -107,13 +110,11 @@ class Telemetry:
         self._late += LATE in decision.fallbacks
         self._longest = max(self._longest, duration)
         self._episodes += outcome.episodes
-        has_demand = outcome.demand > _RESIDUE * self._applied / self.decisions  # (N, R)
+        self._add_service(outcome)
+        self._requested += decision.requests
         self._granted += grants
         self._applied += outcome.grants
         self._waiting += np.maximum(outcome.demand - outcome.served, 0.0)
-        served = np.divide(outcome.served, outcome.demand, out=np.zeros(has_demand.shape), where=has_demand)
-        self._served = self._served + served.sum(axis=1)
-        self._wanted = self._wanted + has_demand.sum(axis=1)
         metrics = {
             "decision/latency": latency,
             "decision/step_seconds": duration,
@@ -134,6 +135,18 @@ class Telemetry:
         if (on_time := self.on_time()) is not None:
             metrics["allocation/on_time"] = on_time
         return {**metrics, "allocation/jain": self.jain()}
+
+    def _add_service(self, outcome: Effect) -> None:
+        """Add one step to each agent's ratio of served to total demand."""
+        if outcome.arrived is not None and outcome.met is not None:
+            self._has_queues = False
+            self._served = self._served + outcome.met
+            self._wanted = self._wanted + outcome.arrived
+            return
+        has_demand = outcome.demand > _RESIDUE * self._applied / self.decisions  # (N, R)
+        served = np.divide(outcome.served, outcome.demand, out=np.zeros(has_demand.shape), where=has_demand)
+        self._served = self._served + served.sum(axis=1)
+        self._wanted = self._wanted + has_demand.sum(axis=1)
 
     def on_time(self) -> float | None:
         """Return the fraction of work that has met its deadline so far, or None if work has no deadlines."""
@@ -160,7 +173,7 @@ class Telemetry:
         """Return a summary of all decisions so far."""
         sums = self._sums
         num_decisions = max(self.decisions, 1)
-        if self._shadow and self._late_work is not None:
+        if self._shadow and (self._late_work is not None or not self._has_queues):
             got_least = [replace(shortfall, why=SHADOW_ONLY) for shortfall in got_least]
         return Summary(
             shadow=self._shadow,
@@ -190,6 +203,7 @@ class Telemetry:
             late_decisions=self._late,
             got_least=got_least,
             on_time=self.on_time(),
+            requested_by=None if self._has_queues else self._by_agent(self._requested / num_decisions),
         )
 
     def _by_agent(self, amounts: np.ndarray) -> dict[str, dict[str, float]]:
@@ -234,7 +248,7 @@ def summary_lines(summary: Summary) -> dict[str, str]:
             "is an overestimate, because waiting work is counted again in every step"
         )
     if summary.learned_messages:
-        lines["Learned"] = (
+        lines["Exchanged"] = (
             f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
             f"{summary.missed_messages:.2f} arrived late"
         )
@@ -243,7 +257,7 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         lines["Episodes"] = f"{len(summary.episodes)}, mean efficiency {efficiency:.1f}"
     if summary.on_time is not None:
         shadow_note = ", under the plant's own allocation" * summary.shadow
-        lines["On time"] = f"{_format_on_time(summary.on_time)} of the work{shadow_note}"
+        lines["On time"] = f"{_format_share(summary.on_time)} of the work{shadow_note}"
     if summary.got_least:
         has_deadlines = summary.on_time is not None
         lines["Got least"] = "\n".join(
@@ -257,17 +271,19 @@ def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
 
     The deployment summary shows such a line for each of the worst-served agents, under "Got least".
     """
-    if has_deadlines:
-        result = f"{_format_on_time(shortfall.share)} of its {shortfall.resource} work on time; late"
+    if shortfall.resource is None:
+        result = f"{_format_share(shortfall.share)} of its demand served,"
+    elif has_deadlines:
+        result = f"{_format_share(shortfall.share)} of its {shortfall.resource} work on time; late"
     else:
         result = f"{shortfall.share:.0%} of the {shortfall.resource} it wanted,"
     return f"{shortfall.agent}: {result} mostly because {shortfall.why}"
 
 
-def _format_on_time(share: float) -> str:
-    """Format the share of on-time work as a percentage.
+def _format_share(share: float) -> str:
+    """Format a share of work as a percentage.
 
-    The percentage is rounded down, so that it is below 100% if any work was late.
+    The percentage is rounded down, so that it is below 100% if any work was late or unserved.
     """
     return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
