@@ -191,9 +191,9 @@ class RLlibTraining:
         self._outage.reset()
         raise_learner_failure(self.rllib)
         runner_results = result["env_runners"]
-        for warning in runner_results.get("warnings", []):
+        for warning in _logged_items(runner_results, "warnings"):
             logger.warning("%s", warning)
-        self.episodes = runner_results.get("measures", [])
+        self.episodes = _logged_items(runner_results, "measures")
         agent_returns = runner_results.get("agent_episode_returns_mean", {})
         if agent_returns:
             self.returns = np.array([[agent_returns[agent] for agent in self.team.agent_ids]])
@@ -267,6 +267,12 @@ class RLlibTraining:
     def stop(self) -> None:
         """Stop all of the algorithm's processes."""
         self.rllib.stop()
+
+
+def _logged_items(results: Mapping[str, Any], key: str) -> list[Any]:
+    """Return an ``item_series`` as a list. RLlib's `MetricsLogger.compile` unwraps a series of one item."""
+    items = results.get(key, [])
+    return items if isinstance(items, list) else [items]
 
 
 def _build(config: AlgorithmConfig) -> Algorithm:

@@ -204,7 +204,18 @@ def test_warning_names_the_setting_that_turns_clipping_off(clips, trained_on):
 def test_every_trainer_can_leave_rewards_unclipped(tmp_path, caplog, ray_cluster, trainer):
     settings = {"training__trainer": trainer, "training__clip_reward_outliers": False}
     warnings = warnings_of(game(tmp_path, "Glitch", {"step": 3}, **settings), caplog, 1)
-    assert not any("outlier" in warning for warning in warnings)
+    assert warnings == []
+
+
+def test_rllib_reports_a_single_warning_and_a_single_episode_whole(tmp_path, caplog, ray_cluster):
+    settings = {"training__trainer": "rllib", "training__num_envs": 1, "training__fragment_length": 5}
+    algorithm = make_algorithm(game(tmp_path, "Glitch", {"step": 3, "pay": 1.0}, **settings))
+    try:
+        algorithm.train()
+    finally:
+        algorithm.stop()
+    assert algorithm.counters.episodes == 1
+    assert "training.clip_reward_outliers" in caplog.text
 
 
 @pytest.mark.parametrize(("later", "is_reported"), [(1.0, True), (1e5, False)])
