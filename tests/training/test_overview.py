@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation.curve_budget import preview_episodes
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
@@ -19,7 +21,12 @@ SCORE = "0_overview/1_score"
 
 @pytest.mark.parametrize(
     ("settings", "previews"),
-    [({}, 11), ({"training.evaluation_interval": 2}, 0), ({"training.num_episodes": 100}, 0)],
+    [
+        ({}, 11),
+        ({"training.evaluation_interval": 2}, 0),
+        ({"training.num_episodes": 100}, 12),
+        ({"training.num_episodes": 9}, 0),
+    ],
 )
 def test_number_of_extra_evaluations_for_the_score_curve_depends_on_the_settings(
     settings: dict[str, Any], previews: int
@@ -46,3 +53,32 @@ def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch
     rule = evaluate(make_heuristic("fair_share", config), config, 1, selection_seed(config))
     assert [point.step for point in reference] == [0, steps[SCORE][-1]]
     assert [point.value for point in reference] == pytest.approx([rule.efficiency[0]] * 2)
+
+
+def test_every_shipped_configuration_has_previews(root: Path) -> None:
+    files = sorted((root / "rllib_configs").glob("*.yaml"))
+    assert len(files) > 20
+    assert [file.name for file in files if not preview_episodes(build_config(file))] == []
+
+
+@pytest.mark.slow
+def test_short_run_draws_its_curve_and_its_rival_from_the_same_few_episodes(tiny: Any) -> None:
+    for num_episodes, per_point in ((48, 4), (200, 5)):  # the second run must not reuse the cached line
+        config = tiny(
+            training__num_episodes=num_episodes, training__evaluation_episodes=8, training__report=False
+        )
+        with Experiment.start(config) as experiment:
+            experiment.train()
+            experiment.evaluate_against_baselines(["fair_share"])
+            run = experiment.run.path
+        steps = event_steps(run)[SCORE]
+        assert len(set(steps)) == len(steps) == 13
+        line = EventAccumulator(str(run / "best_rule_fair_share")).Reload().Scalars(SCORE)
+        rule = evaluate(make_heuristic("fair_share", config), config, per_point, selection_seed(config))
+        assert line[0].value == pytest.approx(rule.efficiency.mean())
+
+
+@pytest.mark.slow
+def test_third_party_run_has_a_curve(tmp_path: Path) -> None:
+    settings = {"training.num_episodes": 240, "training.total_envs": 8, "training.output_dir": str(tmp_path)}
+    assert len(event_steps(train(build_config("penalty_game", settings))[1])[SCORE]) >= 10

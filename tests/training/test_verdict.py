@@ -107,12 +107,26 @@ def test_win_does_not_cover_a_planner_that_ran_out_of_time(
     assert "Not compared: receding_horizon." in table_text(comparison)
 
 
-def test_untrained_agents_show_what_learning_adds_and_are_no_rival(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.fixture
+def untrained_save_half(monkeypatch: pytest.MonkeyPatch) -> None:
+    untrained = Scripted("trained", 2.0, 6.0)
+    untrained.action_modes = ("most_likely",)
+    monkeypatch.setattr("camac_dra.training.evaluation.tasks.allocation.has_starting_weights", lambda _: True)
     monkeypatch.setattr(
-        "camac_dra.training.online_learning.untrained_policy", lambda _: Scripted("trained", 2.0, 6.0)
+        "camac_dra.training.evaluation.policy_jobs.with_starting_weights", lambda _: untrained
     )
+
+
+@pytest.mark.usefixtures("untrained_save_half")
+def test_saving_that_untrained_agents_match_is_no_win(tmp_path: Path) -> None:
+    config = alternating(tmp_path)
+    comparison = compared(config, 2.0, 6.0)
+    assert "for the best rival, least_slack. Verdict: a tie with untrained." in table_text(comparison)
+    assert "They do not beat untrained agents." in title(config, comparison)
+
+
+@pytest.mark.usefixtures("untrained_save_half")
+def test_untrained_agents_show_what_learning_adds(tmp_path: Path) -> None:
     comparison = compared(alternating(tmp_path), 0.0, 8.0, learning=Scripted("learning", 1.0, 7.0))
     assert comparison.verdict is not None
     assert (comparison.verdict.subject, comparison.verdict.rival) == ("learning", "least_slack")

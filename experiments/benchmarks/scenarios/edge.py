@@ -42,7 +42,12 @@ PLOTTED_SECOND = 50  # time within the episode
 def main() -> int:
     """Train each seed, compare the policies with the baselines, and report the results."""
     options, settings = parse_options(__doc__, FILES)
-    run("edge", options, settings, full_size_variants(options, "sites", "users"), draw_cities)
+    variants = full_size_variants(options, "sites", "users")
+
+    def draw(checkpoint: Path, path: str, overrides: dict[str, Any]) -> None:
+        draw_cities(checkpoint, path, {**overrides, **variants[-1].settings})
+
+    run("edge", options, settings, variants, draw)
     return 0
 
 
