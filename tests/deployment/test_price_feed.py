@@ -282,3 +282,30 @@ def test_the_status_of_an_error_message_is_no_price() -> None:
         pytest.raises(ConfigurationError, match="--price"),
     ):
         PriceFeed(PriceOptions(server))
+
+
+@pytest.mark.parametrize(
+    "answer",
+    [table(-9, 24).replace(",500", ","), table(-9, 24).replace(",503", ","), table(-9, -3), table(2, 24)],
+    ids=["null now", "null later", "ends early", "begins late"],
+)
+def test_earlier_answers_fill_the_gaps_of_a_new_one(answer: str) -> None:
+    answers = [table(-9, 24), answer]
+    with serving(lambda request: request.reply(answers.pop(0).encode())) as server:
+        assert known(PriceFeed(PriceOptions(server)), NOON + 300) == rising(-9, 24)
+
+
+def test_earlier_answers_yield_to_corrections_and_expire() -> None:
+    answers = [table(-9, 24), *[table(-9, -3).replace(",495", ",7")] * 2]
+    with serving(lambda request: request.reply(answers.pop(0).encode())) as server:
+        feed = PriceFeed(PriceOptions(server))
+        assert known(feed, NOON + 300) == rising(-9, 24) | {-5: 7}
+        assert feed.read(NOON + HOUR).fault is Fault.STALE
+
+
+def test_a_gap_is_bridged_for_an_hour(tmp_path: Path) -> None:
+    text = table(0, 24).replace(",505", ",").replace(",506", ",")
+    feed = PriceFeed(PriceOptions(write_price_file(tmp_path / "price.csv", text)))
+    assert known(feed, NOON + 5.9 * HOUR)[5] == 504
+    assert np.isfinite(feed.read(NOON + 5.9 * HOUR).forecasts(5, 6)).all()
+    assert feed.read(NOON + 6 * HOUR).fault is Fault.STALE

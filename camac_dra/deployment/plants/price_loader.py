@@ -8,6 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import reduce
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -21,7 +22,7 @@ from camac_dra.tables.prices.series import PriceSeries, PriceTable
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
 REFRESH = 300.0  # seconds between requests to a URL, whether or not they succeed
-MAX_LAG = HOUR  # for which a table's latest price, or a URL's latest answer, stands in for a newer one
+MAX_LAG = HOUR  # for which a table's latest price, or a URL's answer, stands in for a newer one
 STALE_STEPS = 3  # steps after which a number that has not been rewritten is stale
 _INSTANT = 1.0  # seconds
 _NUMBER_BYTES = 256  # a longer file is a table
@@ -59,6 +60,7 @@ class PriceLoader:
         self._version: tuple[int, ...] | None = None  # of the file
         self._requested = -math.inf  # Unix time of the last request
         self._updated = -math.inf  # Unix time at which the content was written or downloaded
+        self._answers: dict[float, float | PriceTable] = {}  # the last hour's, by Unix time, oldest first
         self._refresh(time.time())
         if isinstance(self.content, NoPrice):
             raise ConfigurationError(self.content.message)
@@ -91,10 +93,13 @@ class PriceLoader:
         )
 
     def _extend_to(self, now: float, series: PriceSeries) -> PriceSeries:
-        """Stretch a series that just misses ``now``: measurements arrive late, and forecasts begin ahead."""
+        """Stretch a series that just misses ``now``: prices are late or null, and forecasts begin ahead."""
         starts, ends = series.starts.copy(), series.ends.copy()
-        if now < min(ends[-1], self._updated) + MAX_LAG:
-            ends[-1] = max(ends[-1], now + _INSTANT)
+        if count := starts.searchsorted(now, "right"):
+            end = ends[count - 1]
+            is_gap = count < len(starts)
+            if now < (end if is_gap else min(end, self._updated)) + MAX_LAG:
+                ends[count - 1] = max(end, now + _INSTANT)
         if now < starts[0] <= now + REFRESH:
             starts[0] = now
         return replace(series, starts=starts, ends=ends)
@@ -122,7 +127,7 @@ class PriceLoader:
             self.content = self._no_price(fault, f"cannot be read: {error.strerror or error}. {hint}")
 
     def _download(self, service: PriceService, now: float) -> None:
-        """Read the service's answer like a file. The last good answer outlasts a short outage."""
+        """Read the service's answer like a file. The last hour's answers bridge its gaps, or an outage."""
         try:
             with TemporaryDirectory() as folder:
                 path = Path(folder, "answer")
@@ -130,12 +135,13 @@ class PriceLoader:
                 content = self._parse(path)
         except (PlantError, OSError) as error:
             content = NoPrice(Fault.MISSING, f"--price: {error}")
+        self._answers = {then: old for then, old in self._answers.items() if abs(now - then) < MAX_LAG}
         if not isinstance(content, NoPrice):
             self._updated = now
-        elif abs(now - self._updated) < MAX_LAG:
+            self._answers[now] = content
+        elif self._answers:
             _log.warning("%s. Its last answer is used for now", content.message)
-            return
-        self.content = content
+        self.content = reduce(_overlay, self._answers.values()) if self._answers else content
 
     def _parse(self, path: Path) -> float | PriceTable | NoPrice:
         """Parse a file as a single price or as a price table."""
@@ -173,3 +179,24 @@ class PriceLoader:
 
     def _no_price(self, fault: Fault, problem: str) -> NoPrice:
         return NoPrice(fault, f"--price: {self.name}: {problem}")
+
+
+def _overlay(old: float | PriceTable, new: float | PriceTable) -> float | PriceTable:
+    """Return a new answer, with an old one's prices for the times that it lacks."""
+    if not (isinstance(old, PriceTable) and isinstance(new, PriceTable) and old.dated and new.dated):
+        return new
+    return replace(
+        new,
+        series=[_fill_gaps(series, old.series) for series in new.series],
+        forecasts=[_fill_gaps(series, old.forecasts) for series in new.forecasts],
+    )
+
+
+def _fill_gaps(new: PriceSeries, earlier: Sequence[PriceSeries]) -> PriceSeries:
+    """Add the same column's earlier prices whose intervals overlap no new one."""
+    old = next((one for one in earlier if (one.name, one.resources) == (new.name, new.resources)), None)
+    if old is None:
+        return new
+    missing = old.take(new.ends.searchsorted(old.starts, "right") == new.starts.searchsorted(old.ends))
+    starts, ends, values = np.hstack([(one.starts, one.ends, one.values) for one in (new, missing)])
+    return replace(new, starts=starts, ends=ends, values=values).take(starts.argsort())

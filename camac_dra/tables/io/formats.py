@@ -6,7 +6,7 @@ import csv
 import io
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 import numpy as np
@@ -16,6 +16,7 @@ import pyarrow.compute as pc
 from pyarrow import parquet
 
 from camac_dra.tables.cells.timestamps import is_timestamp_text
+from camac_dra.tables.io.json_records import find_records, flattened
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.limits import check_size
 
@@ -118,7 +119,7 @@ def from_json(name: str, text: bytes, *, flatten: bool = False) -> pa.Table:
     """Return the records of a JSON or JSON Lines file, as texts.
 
     In a Prometheus response, each sample becomes a record with its time and labels. With ``flatten``, each
-    field of a nested object gets a column.
+    field of a nested object gets a column, and the lists of one series are merged.
 
     Raises:
         TraceError: the file is damaged, is too large, or has no records.
@@ -129,9 +130,9 @@ def from_json(name: str, text: bytes, *, flatten: bool = False) -> pa.Table:
         lines = text.splitlines()
         several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
         document: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
-        records = [*_prometheus_records(document)] or _find_records(document)
+        records = [*_prometheus_records(document)] or find_records(document, merge=flatten)
         if flatten:
-            records = [_flattened(record) for record in records]
+            records = [flattened(record) for record in records]
     except (ValueError, TypeError, RecursionError) as error:
         raise TraceError(f"{name}: is not valid JSON: {error}") from None
     if not any(records):
@@ -151,34 +152,6 @@ def _prometheus_records(document: Any) -> Iterator[dict[str, Any]]:
         if isinstance(one, Mapping) and isinstance(one.get("metric"), Mapping):
             for time, value in one.get("values") or filter(None, [one.get("value")]):
                 yield {"time": time, **one["metric"], "value": value}
-
-
-def _find_records(document: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
-    """Return the longest list of records in a JSON document, searching up to ``depth`` levels down.
-
-    An object with a time is a record in itself, unless it holds others.
-    """
-    if isinstance(document, list) and document and all(isinstance(row, Mapping) for row in document):
-        is_wrapper = len(document) == 1 and not _has_time(document[0])
-        return (_find_records(document[0], depth) if is_wrapper else []) or document
-    if not isinstance(document, Mapping) or not depth:
-        return []
-    found = max((_find_records(below, depth - 1) for below in document.values()), key=len, default=[])
-    return [document] if not found and _has_time(document) and not document.get("error") else found
-
-
-def _has_time(record: Mapping[str, Any]) -> bool:
-    return any(isinstance(value, str) and is_timestamp_text(value) for value in record.values())
-
-
-def _flattened(record: Mapping[str, Any], depth: int = 3) -> dict[str, Any]:
-    """Add the fields of a record's nested objects, up to ``depth`` levels down, under dotted names."""
-    fields = dict(record)
-    for outer, nested in record.items():
-        if depth and isinstance(nested, Mapping):
-            for inner, value in _flattened(nested, depth - 1).items():
-                fields.setdefault(f"{outer}.{inner}", value)
-    return fields
 
 
 def _text(value: Any) -> str:

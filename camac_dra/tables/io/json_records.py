@@ -1,0 +1,114 @@
+"""Find the records of a table in a parsed JSON document, however deep they are."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from camac_dra.tables.cells.timestamps import is_timestamp_text
+
+Record = Mapping[str, Any]
+_UNIX_TIME = r"[12]\d{9}(\d{3})?(\.\d+)?"  # in seconds or milliseconds
+_DATE = r"^\d{4}-\d\d-\d\d|[+-]\d\d:?\d\d$"  # and the UTC offset, which changes with the date
+
+
+def find_records(node: Any, *, merge: bool) -> Sequence[Record]:
+    """Return the longest list of records. An object with a time is a record itself, unless it holds others.
+
+    With ``merge``, a series may be spread over several lists, such as one for each day or region.
+    """
+    if isinstance(node, Mapping):
+        lists = _lists_in(node, merge=merge)
+        found = _joined(lists) if merge else max(lists, key=len, default=[])
+        is_record = not found and any(map(_is_timestamp, node.values())) and not node.get("error")
+        return [node] if is_record else found
+    if not (isinstance(node, list) and node):
+        return []
+    if merge and all(isinstance(part, list) for part in node):
+        return find_records([row for part in node for row in part], merge=True)
+    rows = [row for row in node if row is not None]
+    if not (rows and all(isinstance(row, Mapping) for row in rows)):
+        return []
+    if len(rows) == 1 and not any(map(_is_timestamp, rows[0].values())):
+        return find_records(rows[0], merge=merge) or rows
+    return _ungrouped(rows) if merge else rows
+
+
+def flattened(record: Record, depth: int = 6) -> dict[str, Any]:
+    """Add the fields of a record's nested objects, up to ``depth`` levels down, under dotted names."""
+    fields = dict(record)
+    for outer, nested in record.items():
+        if depth and isinstance(nested, Mapping):
+            for inner, value in flattened(nested, depth - 1).items():
+                fields.setdefault(f"{outer}.{inner}", value)
+    return fields
+
+
+def _lists_in(node: Record, *, merge: bool) -> list[Sequence[Record]]:
+    return [find_records(below, merge=merge) for below in node.values() if isinstance(below, list | dict)]
+
+
+def _joined(lists: Sequence[Sequence[Record]]) -> Sequence[Record]:
+    """Return the longest list, together with those that have the same fields at other times."""
+    longest = max(lists, key=len, default=[])
+    alike = [rows for rows in lists if len(rows) > 1 and rows[0].keys() == longest[0].keys()]
+    if len(alike) < 2 or not (fields := _time_fields(longest[0])):
+        return longest
+
+    def times(rows: Sequence[Record], field: str) -> set[str]:
+        return {str(flattened(row).get(field)) for row in rows}
+
+    field = max(fields, key=lambda name: len(times(longest, name)))
+    seen = times(longest, field)
+    joined = list[Record]()
+    for rows in alike:
+        if rows is longest or seen.isdisjoint(times(rows, field)):
+            joined += rows
+            seen |= times(rows, field)
+    return joined
+
+
+def _ungrouped(rows: Sequence[Record]) -> Sequence[Record]:
+    """Replace groups, such as homes or days, by their members. Other records are returned unchanged."""
+    members = [_joined(_lists_in(row, merge=True)) for row in rows]
+    largest = max(members, key=len)
+    if len(largest) < 2:
+        return rows
+    is_series = bool(_time_fields(largest[0]))
+    if any(map(_has_number, rows)) and not (is_series and _are_groups(rows)):
+        return rows  # the lists are details of priced rows, such as each hour's mix of fuels
+    records = list[Record]()
+    for row, group in zip(rows, members, strict=True):
+        labels = {
+            name: value
+            for name, value in flattened(row).items()
+            if isinstance(value, str) and not (is_series and _is_timestamp(value))
+        }
+        records += [{**labels, **member} for member in group]
+    return records
+
+
+def _are_groups(rows: Sequence[Record]) -> bool:
+    """Return whether rows stand for sites or whole days, and not for different times of day."""
+    fields = _time_fields(rows[0])
+    times = {tuple(re.sub(_DATE, "", str(flattened(row).get(name))) for name in fields) for row in rows}
+    return len(times) == 1
+
+
+def _is_timestamp(value: Any) -> bool:
+    return isinstance(value, str) and is_timestamp_text(value)
+
+
+def _time_fields(record: Record) -> list[str]:
+    return [
+        name
+        for name, value in flattened(record).items()
+        if _is_timestamp(value) or (isinstance(value, int | float) and re.fullmatch(_UNIX_TIME, str(value)))
+    ]
+
+
+def _has_number(record: Record) -> bool:
+    """Return whether a field holds a number, or a null that may stand for one."""
+    cells = (value for value in flattened(record).values() if not isinstance(value, list | dict))
+    return any(value is None or re.fullmatch(r"-?\d+([.,]\d+)?", str(value)) for value in cells)
