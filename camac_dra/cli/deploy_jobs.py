@@ -14,6 +14,11 @@ from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 
 OPTIONS = {
     **WAIT_COST_OPTION,
+    "--unit": option(
+        "cpu|gpu",
+        "Weigh a batch scheduler's jobs by this resource, as in the command that 'plan' prints. The default "
+        "is the log folder's unit, or else gpu on a cluster that uses GPUs.",
+    ),
     **{name: PRICES[name] for name in ("--price_column", "--price_time", "--price_stamps", "--price_node")},
     "--price_timezone": option(
         "ZONE",
@@ -45,6 +50,7 @@ def deploy_jobs(args: argparse.Namespace, given: Collection[str]) -> int:
 
     request = HoldingRequest(
         price=PriceOptions(args.price, **reading_options(vars(args))),
+        unit=args.unit,
         address=cluster_address(args),
         **{name[2:]: getattr(args, name[2:]) for name in _REQUEST if name in given},
     )

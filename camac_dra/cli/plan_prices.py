@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from datetime import tzinfo
 from typing import Any
@@ -32,6 +33,7 @@ from camac_dra.utils import shell
 from camac_dra.utils.errors import ConfigurationError, TraceError
 
 _SPIKE_SPREADS = 100.0  # from the median
+_UNIT_NAMES = {"gpu": "gpu", "cpu": "cpu|core|proc|slot"}  # patterns by the value of --unit, best first
 _NO_JOBS = (
     "--price needs a job log, with a row for each job that gives its submission time, its size, and its end "
     "or runtime. For work that can pause, pass the same table and prices to the 'init' command"
@@ -71,9 +73,10 @@ def plan_holding(options: Mapping[str, Any], screen: Screen) -> HoldingPlan:
             f"--capacity: needs a single resource, but the log has {abridge(prices)}. Choose one, as in "
             f"--amount {shell.quote(next(iter(prices)))}, or pass --quotas instead"
         )
+    unit = _deploy_unit(prices, demand.notes)
     plan = CapacityPlan.of_demand(demand, source, question, screen)
     estimates = estimate_savings(plan, prices, clock, wait_cost, capacity, screen)
-    command = _deploy_command(options, zone if table.zone_source is None else None)
+    command = _deploy_command(options, zone if table.zone_source is None else None, unit)
     return HoldingPlan(**vars(plan), estimates=estimates, deploy_command=command)
 
 
@@ -126,11 +129,26 @@ def _hourly_prices(
     return prices
 
 
-def _deploy_command(options: Mapping[str, Any], assumed_zone: str | None) -> str:
+def _deploy_unit(resources: Collection[str], notes: list[str]) -> str | None:
+    """Return the ``--unit`` with which ``deploy`` weighs jobs as the plan does, and note any difference."""
+    for unit, pattern in _UNIT_NAMES.items():
+        if names := [name for name in resources if re.search(pattern, name, re.IGNORECASE)]:
+            if len(resources) > 1:
+                notes.append(f"deploy weighs jobs by one unit, so expect the saving for {abridge(names)}.")
+            return unit
+    notes.append(
+        f"deploy weighs jobs by CPUs or GPUs. Pass it the --unit that is closest to {abridge(resources)}."
+    )
+    return None
+
+
+def _deploy_command(options: Mapping[str, Any], assumed_zone: str | None, unit: str | None) -> str:
     """Return the command that holds jobs, and reads the last price file as this plan did."""
     arguments = price_arguments({**options, "price": options["price"][-1:], "price_published": None})
     if assumed_zone is not None:
         arguments += ["--price_timezone", assumed_zone]
     if options["wait_cost"] is not None:
         arguments += ["--wait_cost", f"{options['wait_cost']:g}"]
+    if unit is not None:
+        arguments += ["--unit", unit]
     return format_command("deploy", "--plant", "slurm:", *arguments)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import subprocess
 import time
 from collections.abc import Iterator
@@ -20,7 +21,7 @@ from camac_dra.deployment.plants.slurm import SlurmScheduler
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from tests.deployment.test_squeue import LINE
 from tests.real_kubernetes import eventually
-from tests.real_slurm import CAN_WAIT, CPUS, OPERATOR, Slurm
+from tests.real_slurm import CAN_WAIT, CPUS, GPUS, OPERATOR, Slurm, slurm_cluster
 
 pwd = pytest.importorskip("pwd")
 
@@ -136,13 +137,14 @@ def test_names_and_comments_stay_text(slurm: Slurm) -> None:
 
 
 def test_the_users_defaults_change_nothing(slurm: Slurm) -> None:
-    slurm.submit(*CAN_WAIT)
+    slurm.submit(*CAN_WAIT, "--array=1,4,9,16,25")
     expected = SlurmScheduler("").read()
     defaults = {
         "SQUEUE_FORMAT": "%i",
         "SQUEUE_USERS": "nobody",
         "SINFO_PARTITION": "other",
-        "SLURM_CLUSTERS": "other",
+        "SLURM_CLUSTERS": "test",
+        "SLURM_BITSTR_LEN": "4",
         "SLURM_TIME_FORMAT": "relative",
         "TZ": "NPT-5:45",
     }
@@ -227,3 +229,40 @@ def test_a_missing_or_broken_slurm_is_reported(
     monkeypatch.setattr(module, "TIMEOUT", timeout)
     with pytest.raises(ConfigurationError, match=message):
         SlurmScheduler("")
+
+
+@pytest.fixture
+def private_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Fake the commands of a cluster that shows an ordinary user only its configuration and no jobs."""
+    denied = "echo 'Access/permission denied' >&2; exit 1"
+    config = f'[ "$2" = config ] && echo "ClusterName = main" && exit; {denied}'
+    for name, script in {"scontrol": config, "sinfo": denied, "squeue": ""}.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(os, "getuid", lambda: 1000)
+
+
+def test_hidden_nodes_leave_the_capacity_unknown(private_cluster: None) -> None:
+    assert SlurmScheduler("").read().capacity == math.inf
+
+
+@pytest.mark.parametrize("name", ["SLURM_CLUSTERS", "SBATCH_CLUSTERS"])
+@pytest.mark.parametrize("value", ["second", "main,second", "all"])
+def test_another_cluster_is_refused(private_cluster: None, name: str, value: str) -> None:
+    with patch.dict(os.environ, {name: value}), pytest.raises(ConfigurationError, match=f"'main'.*{name}"):
+        SlurmScheduler("")
+
+
+def test_gpu_jobs_have_the_sizes_that_sacct_reports(slurm_session: Slurm, monkeypatch) -> None:
+    sizes = {"--gres=gpu": 1, "--gpus=3": 3, "--gpus-per-task=2": 4, "--mem=1": 0}
+    with slurm_cluster() as slurm:  # the shared one would list these jobs to later tests
+        monkeypatch.setenv("SLURM_CONF", str(slurm.conf))
+        assert SlurmScheduler("").read().capacity == GPUS
+        for option in sizes:
+            slurm.submit(*CAN_WAIT, "-n2", option, f"--job-name={option}")
+        assert {job.name: job.size for job in release_all(SlurmScheduler(""))} == sizes
+        export = ("sacct", "--allocations", "--parsable2", "--format=JobName,AllocTRES")
+        eventually(lambda: slurm.run(*export).count("cpu=") == len(sizes))
+        accounted = re.findall(r"(.+)\|.*gres/gpu=(\d+)", slurm.run(*export))
+        assert dict(accounted) == {name: str(size) for name, size in sizes.items() if size}

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given, seed
 from hypothesis import strategies as st
 
-from camac_dra.deployment.plants.scheduler import JobState
+from camac_dra.deployment.plants.scheduler import GPUS, JobState
 from camac_dra.deployment.plants.squeue import Row, collect_jobs, parse_rows
 from camac_dra.utils.errors import PlantError
 
@@ -64,11 +64,31 @@ def test_time_limits(text: str, seconds: float) -> None:
     [
         ({"Reason": "None"}, [JobState.HELD]),
         ({"EligibleTime": "150"}, [JobState.QUEUED]),
-        ({"EligibleTime": "150", "Reason": "QOSMaxJobsPerUserLimit"}, []),
-        ({"State": "SUSPENDED"}, []),
+        ({"EligibleTime": "150", "Reason": "QOSMaxJobsPerUserLimit"}, [JobState.QUEUED]),
+        ({"EligibleTime": "150", "Reason": "QOSMaxCpuPerJobLimit"}, [JobState.PAUSED]),
+        ({"State": "SUSPENDED"}, [JobState.PAUSED]),
         ({"State": "TIMEOUT"}, [JobState.FINISHED]),
         ({"State": "CANCELLED", "EndTime": "900"}, []),
     ],
 )
 def test_states(changes: dict[str, str], states: list[JobState]) -> None:
     assert [job.state for job, _ in collect_jobs([HELD._replace(**changes)], NOW, None)] == states
+
+
+@pytest.mark.parametrize(
+    ("changes", "gpus"),
+    [
+        ({"tres_alloc": "cpu=8,gres/gpu=4,gres/gpu:a100=4", "tres_per_node": "gres:gpu:1"}, 4),
+        ({"tres_alloc": "cpu=8,gres/gpu:a100=2,gres/gpu:1g.5gb=1,gres/gpumem=80"}, 3),
+        ({"tres_per_job": "gres/gpu:3090:5"}, 5),
+        ({"tres_per_node": "gres:gpu"}, 2),
+        ({"tres_per_node": "gpu:2080ti"}, 2),
+        ({"tres_per_node": "gres:gpu:a100:2,gres:gpu:v100:1"}, 6),
+        ({"tres_per_node": "gres:gpu:0,gres:shard:4"}, 0),
+        ({"tres_per_socket": "gres:gpu:2", "Sockets": "2"}, 8),
+        ({"tres_per_task": "cpu=4,gres/gpu:h200=2", "NumTasks": "3"}, 6),
+    ],
+)
+def test_gpus_of_a_job_on_two_nodes(changes: dict[str, str], gpus: int) -> None:
+    [(job, _)] = collect_jobs([HELD._replace(tres_alloc="cpu=8,node=2")._replace(**changes)], NOW, None, GPUS)
+    assert job.size == gpus

@@ -74,7 +74,7 @@ def test_saving_and_wait_match_the_hand_computed_ones_in_every_output(capsys):
     for text in (printed(capsys), Path("report.html").read_text()):
         for phrase in ("80.0 %", "3.0 h", "recommended capacity", "idle units", "counts as known"):
             assert phrase in text
-        assert "--plant slurm: --price prices.csv --wait_cost 0.125 --shadow" in text
+        assert "--plant slurm: --price prices.csv --wait_cost 0.125 --unit gpu --shadow" in text
         assert "little to gain" not in text
     assert Path("pictures/holding_0.svg").exists()
 
@@ -218,3 +218,15 @@ def test_given_capacity_limits_the_saving(capsys):
     for options in (["--capacity", "nan"], ["--capacity", "8", "--amount", "gpus,cpus"]):
         assert main(["plan", "jobs.csv", *PRICED, *options]) == 2
         assert "--capacity" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("options", "unit", "jobs"), [((), "gpu", 5), (("--amount", "AllocTRES cpu"), "cpu", 7)]
+)
+def test_next_step_weighs_jobs_as_the_plan_did(capsys, options, unit, jobs):
+    sizes = ["cpu=8,gres/gpu=2,gres/gpu:a100=2"] * 5 + ["cpu=4"] * 2
+    log = {"Account": list("abababa"), "Submit": DAYS, "Elapsed": "02:00:00", "AllocTRES": sizes}
+    pd.DataFrame(log).to_csv("jobs.csv", sep="|", index=False)
+    [holding] = [results for name, results in plan(*options).items() if unit in name]
+    assert sum(row["jobs"] for row in holding["by_runtime"]) == jobs
+    assert f"--unit {unit} --shadow" in printed(capsys)

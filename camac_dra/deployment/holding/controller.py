@@ -21,6 +21,8 @@ from camac_dra.utils.errors import PlantError
 
 NO_ANSWER = "the team's agent did not answer"
 STOPPED = "the deployment stopped"
+NO_GPUS = "it requests no GPU; --unit cpu holds such jobs"
+_INACTIVE = (JobState.PAUSED, JobState.FINISHED)
 
 Decide = Callable[[Mapping[str, np.ndarray], Outlook], Mapping[str, Decisions]]
 """Plans held `JOB` records, by team. It leaves out the teams whose agents failed."""
@@ -59,7 +61,7 @@ class Controller:
         self._shadow = shadow
         self._observer = Observer()
         self._unobserved = as_jobs(history.finished)
-        self._unfinished: list[str] = []  # ids in the last listing
+        self._active: list[str] = []  # ids in the last listing
         self._outlook: Outlook | None = None
 
     def step(self, now: float, prices: HourlyPrices | NoPrice, decide: Decide) -> Poll:
@@ -95,7 +97,7 @@ class Controller:
         listing = self._scheduler.read()
         ended = self._history.add_listing(listing, now)
         self._unobserved = np.append(self._unobserved, as_jobs(ended))[-MAX_FINISHED:]
-        self._unfinished = [job.id for job in listing.jobs if job.state is not JobState.FINISHED]
+        self._active = [job.id for job in listing.jobs if job.state not in _INACTIVE]
         held = [job for job in listing.jobs if job.state in RELEASABLE]
         if self._shadow:
             return [job for job in held if self._history.listed[job.id].decided == math.inf]
@@ -104,7 +106,9 @@ class Controller:
     def _due(self, held: list[Job], now: float, prices: HourlyPrices, decide: Decide) -> Iterator[Release]:
         teams = defaultdict(list)
         for job in held:
-            if job.state is JobState.HELD:
+            if not job.size:
+                yield Release(job, NO_GPUS)
+            elif job.state is JobState.HELD:
                 teams[job.team].append(job)
         records = {team: as_jobs([self._history.listed[job.id] for job in teams[team]]) for team in teams}
         answers = decide(records, self._hourly_outlook(now, prices))
@@ -123,7 +127,7 @@ class Controller:
             or self._outlook.time // HOUR != now // HOUR
             or self._outlook.forecast[0] != prices.values[hour]
         ):
-            active = as_jobs([self._history.listed[key] for key in self._unfinished])
+            active = as_jobs([self._history.listed[key] for key in self._active])
             snapshot = Snapshot(now, np.append(active, self._unobserved))
             self._outlook = self._observer.observe(snapshot, prices.forecasts(hour, hour + 1)[0])
             self._unobserved = as_jobs([])

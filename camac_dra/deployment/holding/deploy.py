@@ -12,10 +12,12 @@ from pathlib import Path
 
 from camac_dra.deployment.holding.agents import Agents
 from camac_dra.deployment.holding.controller import STOPPED, Controller
-from camac_dra.deployment.holding.journal import Journal
+from camac_dra.deployment.holding.history import History
+from camac_dra.deployment.holding.journal import REPORT, Journal
 from camac_dra.deployment.holding.report import SHADOW_NOTE, Report
 from camac_dra.deployment.plants import open_scheduler
 from camac_dra.deployment.plants.price_feed import PriceFeed
+from camac_dra.deployment.plants.scheduler import CPUS, UNITS
 from camac_dra.holding.policy import WAIT_COST, check_wait_cost
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
@@ -42,9 +44,12 @@ class HoldingRequest:
     agents_per_actor: int | None = None
     address: str | None = None
     log: str | None = None
+    unit: str | None = None  # a key of `UNITS`; None: that of the log folder, or else the scheduler's
 
     def __post_init__(self) -> None:
         check_wait_cost(self.wait_cost)
+        if self.unit not in (None, *UNITS):
+            raise ConfigurationError(f"--unit: must be {' or '.join(UNITS)}, got {self.unit!r}")
         if not 0.0 < self.interval <= HOUR:
             raise ConfigurationError(
                 f"--interval: must be above 0 and at most {HOUR:g} seconds, got {self.interval:g}"
@@ -73,11 +78,11 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
     with ExitStack() as stack:
         scheduler = stack.enter_context(closing(open_scheduler(request.plant, shadow=request.shadow)))
         stack.enter_context(ray_session(1, request.address))
-        report = Report(
-            request.shadow, request.wait_cost, f"{feed.unit or 'price'} x {scheduler.unit} x hours"
-        )
+        report = Report(request.shadow, request.wait_cost, unit="")
         owner = _digest(request.plant, request.shadow, feed.unit)
         journal = stack.enter_context(closing(Journal(request.folder, owner, report, say)))
+        scheduler.unit = journal.history.unit = _choose_unit(request, journal.history, scheduler.unit)
+        report.unit = f"{feed.unit or 'price'} x {scheduler.unit} x hours"
         agents = stack.enter_context(closing(Agents(request.wait_cost, request.agents_per_actor)))
         controller = Controller(scheduler, journal.history, shadow=request.shadow)
         # Even a second signal interrupts nothing, since a release must be completed and logged.
@@ -87,6 +92,7 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
             say(SHADOW_NOTE)
         else:
             stack.callback(_release_at_stop, controller, journal)
+        say(f"Jobs are weighed by their {scheduler.unit} (see --unit)")
         say(f"Polling every {request.interval:g} s, and logging to {request.folder}")
         due = time.monotonic()
         while not signals and report.steps != request.steps:
@@ -99,6 +105,28 @@ def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Repo
             report.steps += 1
             journal.add(controller.step(now, feed.read(now), agents.decide))
     return report, signals[0] if signals else None
+
+
+def _choose_unit(request: HoldingRequest, history: History, detected: str) -> str:
+    """Return the unit of job sizes. A log folder keeps its first one, whatever the cluster has by now."""
+    stored = history.unit or (_unrecorded_unit(request) if history.listed or len(history.finished) else None)
+    unit = UNITS[request.unit] if request.unit else stored or detected
+    if stored not in (None, unit):
+        raise ConfigurationError(
+            f"--unit: the history in {request.folder} counts {stored}, not {unit}. Pass a new folder as --log"
+        )
+    return unit
+
+
+def _unrecorded_unit(request: HoldingRequest) -> str | None:
+    """Return the unit of an earlier version's history: CPUs on Slurm, or else the one in its report."""
+    if request.plant.startswith("slurm"):
+        return CPUS
+    try:
+        page = (request.folder / REPORT).read_bytes()
+    except OSError:
+        return None
+    return next((unit for unit in UNITS.values() if f"x {unit} x".encode() in page), None)
 
 
 def _release_at_stop(controller: Controller, journal: Journal) -> None:

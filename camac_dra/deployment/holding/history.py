@@ -59,19 +59,17 @@ class History:
     listed: dict[str, Record] = field(default_factory=dict)  # by job id
     finished: np.ndarray = field(default_factory=lambda: np.empty(0, RECORD))
     prices: dict[float, float] = field(default_factory=dict)  # by the start of the hour
+    unit: str | None = None  # of all sizes; None if the history is new, or an earlier version saved it
 
     def add_listing(self, listing: Listing, now: float) -> list[Record]:
         """Update the jobs, and return those that have ended. One that vanished ran until it was last seen."""
-        listed = {job.id: self._record(job, now) for job in listing.jobs}
-        for array in self.listed.keys() & {job.array for job in listing.jobs}:
-            if self.listed[array].start == math.inf:  # its other tasks may wait unlisted, behind a throttle
-                listed.setdefault(array, self.listed[array])
+        listed = {job.id: record for job in listing.jobs if (record := self._record(job, now))}
         vanished = {key: old._replace(end=self.time) for key, old in self.listed.items() if key not in listed}
         counted = {key for key, old in self.listed.items() if old.end < math.inf}
         ended = [
             record
             for key, record in (vanished | listed).items()
-            if key not in counted and record.start < record.end < math.inf
+            if key not in counted and record.size and record.start < record.end < math.inf
         ]
         recent = self.finished[self.finished["end"] > now - MAX_AGE]
         self.finished = np.append(recent, np.array(ended, RECORD))[-MAX_FINISHED:]
@@ -101,7 +99,7 @@ class History:
 
     def save(self, path: Path, owner: str) -> None:
         """Write the history atomically. ``owner`` identifies the deployments that may continue it."""
-        names = {"owner": owner, "ids": list(self.listed)}
+        names = {"owner": owner, "unit": self.unit, "ids": list(self.listed)}
         buffer = io.BytesIO()
         np.savez(
             buffer,
@@ -124,6 +122,7 @@ class History:
                 since, time, capacity = arrays["scalars"].tolist()
                 listed = dict(zip(names["ids"], map(Record._make, arrays["listed"].tolist()), strict=True))
                 history = cls(since, time, capacity, listed, arrays["finished"], dict(arrays["prices"]))
+                history.unit = names.get("unit")
         except Exception as error:  # noqa: BLE001 - a damaged archive can raise anything
             raise ConfigurationError(
                 f"--log: {path}: cannot be read ({error}). Delete it to start afresh"
@@ -134,9 +133,13 @@ class History:
             )
         return history
 
-    def _record(self, job: Job, now: float) -> Record:
+    def _record(self, job: Job, now: float) -> Record | None:
         """Return a listed job's record, with the times from its previous record or its array's."""
         old = self.listed.get(job.id) or self.listed.get(job.array or job.id)
+        if job.state is JobState.PAUSED:  # a job has no record until it is first held or queued
+            if old and old.release == math.inf and now < old.deadline:  # this wait is not due to the hold
+                return old._replace(submit=now)
+            return old
         if old is None or (old.end < math.inf and job.state is not JobState.FINISHED):  # new or requeued
             # Until the last listing it waited for something else, such as a dependency, if it existed.
             submit = deadline = max(job.submit, self.time)

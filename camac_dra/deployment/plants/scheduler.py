@@ -8,13 +8,17 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Protocol
 
+CPUS, GPUS = "CPUs", "GPUs"
+UNITS = {"cpu": CPUS, "gpu": GPUS}  # by the value of --unit
+
 
 class JobState(Enum):
-    """The stages of a job. One that is not held, and waits for anything but free units, has none."""
+    """The stages of a job."""
 
     HELD = "held"  # it has opted in, and the deployment may release it
     BLOCKED = "blocked"  # held, and also waiting for a dependency
-    QUEUED = "queued"
+    QUEUED = "queued"  # for free units, or behind a limit on the units in use
+    PAUSED = "paused"  # it waits for anything else, such as its owner, and keeps its history meanwhile
     RUNNING = "running"
     FINISHED = "finished"
 
@@ -30,7 +34,7 @@ class Job:
     name: str  # the user's text
     team: str
     state: JobState
-    size: float  # units of one task, above 0
+    size: float  # units of one task; 0 if the unit is GPUs and it requests none
     limit: float  # the requested run time in seconds; infinite if there is none
     submit: float
     deadline: float = math.inf  # the latest release; a scheduler may forget it once the job is released
@@ -51,7 +55,7 @@ class Listing:
 class Scheduler(Protocol):
     """A batch scheduler. Every call has a deadline, and raises `PlantError` if the scheduler fails."""
 
-    unit: str  # of sizes, in the plural, such as "CPUs"
+    unit: str  # of sizes: `CPUS` or `GPUS`. Assigning it changes later listings
 
     def read(self) -> Listing:
         """List the jobs, with a number of requests that does not depend on how many there are."""

@@ -1,4 +1,4 @@
-"""Interpret the output of Slurm's ``squeue --array``. Sizes are CPUs, which every job has."""
+"""Interpret the output of Slurm's ``squeue --array``."""
 
 from __future__ import annotations
 
@@ -8,15 +8,20 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from camac_dra.deployment.plants.scheduler import RELEASABLE, Job, JobState
+from camac_dra.deployment.plants.gres import count_gpus
+from camac_dra.deployment.plants.scheduler import CPUS, GPUS, RELEASABLE, Job, JobState
 from camac_dra.holding.jobs import NO_LIMIT
 from camac_dra.utils.errors import PlantError
 
 MARK = "can-wait"
 _ABSENT = ("", "(null)", "N/A")
 _RUNNING = ("RUNNING", "CONFIGURING", "RESIZING", "SIGNALING", "STOPPED")
-# Prefixes of the reasons to wait for free CPUs. "BeginTime" outlasts a release until Slurm next schedules.
-_QUEUEING = ("None", "BeginTime", "Priority", "Resources", "Nodes required", "ReqNodeNotAvail, May be")
+_PAUSED = ("SUSPENDED", "RESV_DEL_HOLD")
+# Reasons to wait that say nothing about the load. They only keep a job out of the expected queue time.
+_NOT_LOAD = re.compile(
+    r"^(Partition|Invalid|QOSMin|BadConstraints|Reservation|JobArrayTaskLimit|ReqNodeNotAvail(?!, May be))"
+    r"|PerJob|PerNode|NotAllowed"
+)
 
 
 class Row(NamedTuple):
@@ -42,6 +47,13 @@ class Row(NamedTuple):
     EligibleTime: str  # the begin time
     StartTime: str
     EndTime: str
+    TimeUsed: str = ""  # without suspensions, like sacct's Elapsed
+    tres_per_job: str = ""
+    tres_per_node: str = ""
+    tres_per_socket: str = ""
+    tres_per_task: str = ""
+    Sockets: str = ""  # per node
+    NumTasks: str = ""
 
 
 def row_format(separator: str) -> str:
@@ -60,7 +72,9 @@ def parse_rows(text: str, separator: str) -> Iterator[Row]:
     return (Row(*cells[start : start + width]) for start in range(0, len(cells), width))
 
 
-def collect_jobs(rows: Iterable[Row], now: float, owner: int | None) -> Iterator[tuple[Job, str]]:
+def collect_jobs(
+    rows: Iterable[Row], now: float, owner: int | None, unit: str = CPUS
+) -> Iterator[tuple[Job, str]]:
     """Yield each job with its address for ``scontrol``. Given a user id, only that user's jobs are held."""
     groups = defaultdict(list)
     for row in rows:
@@ -76,12 +90,12 @@ def collect_jobs(rows: Iterable[Row], now: float, owner: int | None) -> Iterator
             name=first.Name,
             team=first.UserName if first.Account in _ABSENT else first.Account,
             state=state,
-            size=sum(_cpus(row.tres_alloc) for row in components),
-            limit=max(_limit(row.TimeLimit) for row in components),
+            size=sum(_size(row, unit) for row in components),
+            limit=max(_duration(row.TimeLimit) for row in components),
             submit=_time(first.SubmitTime),
             deadline=_time(first.EligibleTime) if state in RELEASABLE else math.inf,
             start=_time(first.StartTime) if state in (JobState.RUNNING, JobState.FINISHED) else math.inf,
-            end=max(_time(row.EndTime) for row in components) if state is JobState.FINISHED else math.inf,
+            end=max(map(_end, components)) if state is JobState.FINISHED else math.inf,
             tasks=len(tasks) or 1,
             array=f"{first.ArrayJobID}@{first.SubmitTime}" if tasks and first.ArrayJobID != number else None,
         )
@@ -92,18 +106,20 @@ def collect_jobs(rows: Iterable[Row], now: float, owner: int | None) -> Iterator
 def _state(row: Row, now: float, owner: int | None) -> JobState | None:
     if row.State in _RUNNING:
         return JobState.RUNNING
+    if row.State in _PAUSED:
+        return JobState.PAUSED
     if row.State != "PENDING":
         has_run = _time(row.SubmitTime) <= _time(row.StartTime) < _time(row.EndTime) < math.inf
-        return JobState.FINISHED if has_run and row.State != "SUSPENDED" else None
+        return JobState.FINISHED if has_run else None
     if row.PriorityLong == "0":
-        return None
+        return JobState.PAUSED
     depends = row.Dependency not in _ABSENT
     if now < _time(row.EligibleTime) < math.inf:
         opted_in = row.Comment == MARK and row.RestartCnt == "0"  # a requeued job's begin time is Slurm's own
         if not opted_in or (owner is not None and row.UserID != str(owner)):
-            return None
+            return JobState.PAUSED
         return JobState.BLOCKED if depends else JobState.HELD
-    return JobState.QUEUED if row.Reason.startswith(_QUEUEING) and not depends else None
+    return JobState.PAUSED if depends or _NOT_LOAD.search(row.Reason) else JobState.QUEUED
 
 
 def _common_state(states: set[JobState | None]) -> JobState | None:
@@ -111,19 +127,39 @@ def _common_state(states: set[JobState | None]) -> JobState | None:
     for state in (JobState.RUNNING, JobState.FINISHED):
         if state in states:
             return state
-    return states.pop() if len(states) == 1 else None
+    return states.pop() if len(states) == 1 else JobState.PAUSED
 
 
 def _time(text: str) -> float:
     return float(text) if text.isdecimal() else math.inf
 
 
-def _cpus(resources: str) -> float:
-    match = re.search(r"(?:^|,)cpu=([1-9]\d*)", resources)
-    return float(match[1]) if match else 1.0
+def _end(row: Row) -> float:
+    return min(_time(row.EndTime), _time(row.StartTime) + _duration(row.TimeUsed))
 
 
-def _limit(text: str) -> float:
+def _size(row: Row, unit: str) -> float:
+    """Return the units that sacct reports, or the requested GPUs if AccountingStorageTRES omits them."""
+    tracked = dict(re.findall(r"([^,=]+)=(\d+)", row.tres_alloc))
+    if unit != GPUS:
+        return _count(tracked.get("cpu", ""))
+    if "gres/gpu" in tracked:  # the total of all types
+        return float(tracked["gres/gpu"])
+    nodes = _count(tracked.get("node", ""))
+    return max(
+        count_gpus(row.tres_alloc),
+        count_gpus(row.tres_per_job),
+        count_gpus(row.tres_per_node) * nodes,
+        count_gpus(row.tres_per_socket) * nodes * _count(row.Sockets),
+        count_gpus(row.tres_per_task) * _count(row.NumTasks),
+    )
+
+
+def _count(text: str) -> float:
+    return max(float(text), 1.0) if text.isdecimal() else 1.0
+
+
+def _duration(text: str) -> float:
     """Convert ``[[days-]hours:]minutes:seconds`` to seconds, and words such as UNLIMITED to infinity."""
     if not (match := re.fullmatch(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)", text)):
         return math.inf

@@ -176,7 +176,7 @@ def test_throttled_tasks_keep_the_hold_of_their_array():
     Controller(scheduler, history).step(at(3), FALLING, decide_here)
     for hour in (3, 4, 5):
         task = held_job(f"a_{hour}", array="a", state=JobState.FINISHED, start=at(hour), end=at(hour + 1))
-        history.add_listing(Listing([task], 8), at(hour + 1))
+        history.add_listing(Listing([task, held_job("a", state=JobState.PAUSED)], 8), at(hour + 1))
     assert history.finished[["submit", "release"]].tolist() == 3 * [(START, at(3))]
 
 

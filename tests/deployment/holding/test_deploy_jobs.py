@@ -155,7 +155,7 @@ def test_clean_releases_what_it_can(scheduler, capsys):
         ),
         *("--quorum=0.5", "--chaos=drop=0.1", "--protocol=none", "--environment.num_agents=3", "--price="),
         *("--interval=0", "--interval=nan", "--steps=0", "--agents_per_actor=0", "--wait_cost=-1"),
-        *("--price=missing.csv", "--price_timezone=Mars", "--price_column=nope"),
+        *("--price=missing.csv", "--price_timezone=Mars", "--price_column=nope", "--unit=nodes"),
     ],
 )
 def test_scheduler_refuses_an_option_before_any_change(scheduler, capsys, option):

@@ -15,7 +15,7 @@ from camac_dra.deployment.holding.controller import Controller
 from camac_dra.deployment.holding.history import History
 from camac_dra.deployment.holding.report import measure
 from camac_dra.deployment.plants import open_scheduler
-from camac_dra.deployment.plants.scheduler import JobState
+from camac_dra.deployment.plants.scheduler import CPUS, JobState
 from camac_dra.holding.effect import Effect
 from camac_dra.holding.jobs import job_records
 from camac_dra.holding.prices import HourlyPrices
@@ -74,6 +74,7 @@ def check_day(users) -> None:
 
     history = History()
     with closing(open_scheduler(users.plant)) as scheduler:
+        scheduler.unit = CPUS
         releases = run_day(users, FastMotion(scheduler), history, jobs, runtime, prices)
 
     agreement = np.mean(releases == np.ceil(expected["release"] / HOUR) * HOUR)

@@ -12,14 +12,15 @@ from camac_dra.deployment.plants.kubernetes import suspension
 from camac_dra.deployment.plants.kubernetes.api import PAGE, Api, Object, in_parallel, path_of
 from camac_dra.deployment.plants.kubernetes.nodes import read_supply
 from camac_dra.deployment.plants.kubernetes.workloads import Resources, end_condition, parse_timestamp
-from camac_dra.deployment.plants.scheduler import Job, JobState, Listing
+from camac_dra.deployment.plants.scheduler import CPUS, GPUS, UNITS, Job, JobState, Listing
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
 MANIFEST = "cluster/kubernetes-jobs.yaml"
 CRONJOB = ("camac-dra-jobs", "resume-overdue")  # namespace and name
 CRONJOB_SILENCE = 900.0  # seconds without a success that cause a warning; three periods
 RELEASE_SECONDS = 120.0  # per call of `release`
-NOMINAL_POD = 0.1  # the units of a pod that requests none
+NOMINAL_POD = 0.1  # the CPUs of a pod that requests none
+_RESOURCES = {unit: Resources([name]) for name, unit in UNITS.items()}
 
 _log = logging.getLogger(__name__)
 
@@ -28,7 +29,7 @@ class KubernetesScheduler:
     """Lists the Jobs of all namespaces, and resumes those that are held (see `suspension`).
 
     Attributes:
-        unit: GPUs if the nodes offer any at the start, and otherwise CPUs.
+        unit: at first GPUs if any node or Job has some, and otherwise CPUs.
     """
 
     def __init__(self, target: str, *, shadow: bool = False) -> None:
@@ -48,11 +49,9 @@ class KubernetesScheduler:
                 if not shadow:
                     _check_writable(self._api)
                 _check_cronjob(self._api)
-                has_gpus = math.isfinite(_read_capacity(self._api, Resources(["gpu"])))
+                self.unit = GPUS if _has_gpus(self._api) else CPUS
         except PlantError as error:
             raise ConfigurationError(f"--plant: {error}") from None
-        self.unit = "GPUs" if has_gpus else "CPUs"
-        self._resources = Resources(["gpu" if has_gpus else "cpu"])
         self._page_size = 0
         self._read_time = -math.inf
         self._jobs: dict[str, Job] = {}  # of the last read, by uid
@@ -61,7 +60,7 @@ class KubernetesScheduler:
     def read(self) -> Listing:
         """List the Jobs in one request. If only a paged list succeeds, use pages from then on."""
         with self._api.parsing_responses():
-            capacity = _read_capacity(self._api, self._resources)
+            capacity = _read_capacity(self._api, _RESOURCES[self.unit])
             try:
                 self._read_jobs(self._page_size)
             except PlantError:  # the response may have exceeded the client's size or time limit
@@ -95,7 +94,7 @@ class KubernetesScheduler:
         now = time.time()
         jobs, patches = {}, {}
         for item in self._api.objects("jobs", page_size=page_size):
-            if (job := self._parse(item)) is None:
+            if _is_own(item) or (job := self._parse(item)) is None:
                 continue
             jobs[job.id] = job
             if job.state is JobState.HELD:
@@ -125,7 +124,7 @@ class KubernetesScheduler:
             name=meta["name"],
             team=meta["namespace"],
             state=state,
-            size=self._size(spec),
+            size=_size(spec, self.unit),
             limit=spec.get("activeDeadlineSeconds") or math.inf,
             submit=parse_timestamp(created),
             deadline=suspension.deadline(item) if was_held or state is JobState.HELD else math.inf,
@@ -147,14 +146,30 @@ class KubernetesScheduler:
         last_seen_waiting = self._read_time if previous else -math.inf
         return min(max(parse_timestamp(status["startTime"]), last_seen_waiting), end)
 
-    def _size(self, spec: Object) -> float:
-        """Return the units requested by the pods that a Job runs at once."""
-        pods = min(spec.get("parallelism", 1), spec.get("completions", math.inf))
-        try:
-            (request,) = self._resources.template_charge(spec["template"]["spec"], {}) / self._resources.scale
-        except PlantError:  # one Job that requests 1e300 must not hide the others
-            request = 0.0
-        return max(pods, 1) * (float(request) or NOMINAL_POD)
+
+def _is_own(item: Object) -> bool:
+    """Return whether a Job is a run of the manifest's CronJob, which is no part of the cluster's work."""
+    meta = item["metadata"]
+    owners = (owner["name"] for owner in meta.get("ownerReferences", ()) if owner["kind"] == "CronJob")
+    return any((meta["namespace"], name) == CRONJOB for name in owners)
+
+
+def _size(spec: Object, unit: str) -> float:
+    """Return the units requested by the pods that a Job runs at once."""
+    resources = _RESOURCES[unit]
+    pods = min(spec.get("parallelism", 1), spec.get("completions", math.inf))
+    try:
+        (request,) = resources.template_charge(spec["template"]["spec"], {}) / resources.scale
+    except PlantError:  # one Job that requests 1e300 must not hide the others
+        request = 0.0
+    return max(pods, 1) * (float(request) or (NOMINAL_POD if unit == CPUS else 0.0))
+
+
+def _has_gpus(api: Api) -> bool:
+    """Look at the Jobs too, since an autoscaled pool has no nodes while it is idle."""
+    return math.isfinite(_read_capacity(api, _RESOURCES[GPUS])) or any(
+        _size(item["spec"], GPUS) for item in api.objects("jobs", page_size=PAGE)
+    )
 
 
 def _read_capacity(api: Api, resources: Resources) -> float:

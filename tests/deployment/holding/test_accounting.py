@@ -1,0 +1,133 @@
+"""Which jobs a deployment counts, and in which unit."""
+
+from __future__ import annotations
+
+import time
+from contextlib import closing, nullcontext
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from camac_dra.deployment.holding import deploy
+from camac_dra.deployment.holding.controller import NO_GPUS, Controller
+from camac_dra.deployment.holding.history import History
+from camac_dra.deployment.plants.kubernetes.jobs import CRONJOB, KubernetesScheduler
+from camac_dra.deployment.plants.scheduler import CPUS, GPUS, JobState, Listing
+from camac_dra.deployment.plants.squeue import collect_jobs
+from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.utils.errors import ConfigurationError
+from tests.coordination.small_plants import serving
+from tests.deployment.holding.fakes import (
+    FALLING,
+    HOUR,
+    FakeScheduler,
+    decide_here,
+    held_job,
+    write_falling_prices,
+)
+from tests.deployment.holding.test_controller import at, released, results
+from tests.deployment.test_squeue import HELD
+
+REASONS = "Resources QOSMaxGRESPerUser AssocGrpCpuLimit Licenses PartitionDown JobArrayTaskLimit Unheard"
+
+
+def stamp(hour: float) -> str:
+    return f"{at(hour):.0f}"
+
+
+def follow(changes_by_hour: dict[int, dict[str, str]]) -> History:
+    """Return the history of a Slurm job with 12 hours of patience, which is released in hour 3."""
+    row = HELD._replace(SubmitTime=stamp(0), EligibleTime=stamp(12))
+    history = History()
+    for hour, changes in ({3: {}} | changes_by_hour).items():
+        jobs = [job for job, _ in collect_jobs([row._replace(**changes)], at(hour), None)]
+        Controller(FakeScheduler(*jobs), history).step(at(hour), FALLING, decide_here)
+        row = row._replace(EligibleTime=stamp(3))
+    return history
+
+
+@pytest.mark.parametrize(
+    "wait",
+    [
+        *({"Reason": reason} for reason in REASONS.split()),
+        {"PriorityLong": "0"},
+        {"Dependency": "singleton(unfulfilled)"},
+        {"State": "RESV_DEL_HOLD"},
+    ],
+    ids=str,
+)
+def test_a_late_start_counts_whatever_the_job_waited_for(wait):
+    ended = {"State": "COMPLETED", "StartTime": stamp(14), "EndTime": stamp(15)}
+    expected = {"finished_jobs": 1, "on_time_after": 0.0, "added_wait_seconds": 3 * HOUR}
+    assert results(follow({4: wait, 13: wait, 15: ended})).items() >= expected.items()
+
+
+def test_a_suspended_job_counts_once_with_its_elapsed_time():
+    running = {"State": "RUNNING", "StartTime": stamp(3)}
+    ended = running | {"State": "COMPLETED", "EndTime": stamp(9), "TimeUsed": "2:00:00"}
+    history = follow({4: running, 5: {"State": "SUSPENDED"}, 9: ended})
+    assert history.finished[["submit", "start", "end"]].tolist() == [(at(0), at(3), at(5))]
+
+
+def test_a_pause_during_the_hold_is_no_added_wait():
+    history = History()
+    for hour, state in enumerate([JobState.HELD, JobState.PAUSED, JobState.PAUSED, JobState.HELD]):
+        history.add_listing(Listing([held_job("a", state=state)], 8), at(hour))
+    assert history.listed["a"].submit == at(2)
+
+
+def test_a_job_without_gpus_is_neither_held_nor_counted():
+    scheduler, history = FakeScheduler(held_job("a", size=0), held_job("b", state=JobState.PAUSED)), History()
+    controller = Controller(scheduler, history)
+    assert released(controller.step(at(0), FALLING, decide_here)) == {"a": NO_GPUS}
+    scheduler.change("a", JobState.FINISHED, start=at(0), end=at(1))
+    controller.step(at(1), FALLING, decide_here)
+    assert not len(history.finished)
+
+
+def test_kubernetes_counts_gpus_without_gpu_nodes_and_omits_its_own_cronjob():
+    def job(namespace, requests):
+        meta = {
+            "namespace": namespace,
+            "name": "run",
+            "uid": namespace,
+            "creationTimestamp": "2025-01-01T00:00:00Z",
+        }
+        meta["ownerReferences"] = [{"kind": "CronJob", "name": CRONJOB[1]}]
+        pod = {"containers": [{"resources": {"requests": requests}}]}
+        return {"metadata": meta, "spec": {"template": {"spec": pod}}, "status": {}}
+
+    def answer(request):
+        items = jobs if "/jobs" in request.path else []
+        status = 404 if "/cronjobs" in request.path else 200
+        request.reply({"metadata": {"resourceVersion": "1"}, "items": items}, status)
+
+    jobs = [job(CRONJOB[0], {}), job("maps", {"cpu": "32", "nvidia.com/gpu": "2"}), job("ads", {"cpu": "4"})]
+    with serving(answer) as url, closing(KubernetesScheduler(url, shadow=True)) as scheduler:
+        assert {job.team: job.size for job in scheduler.read().jobs} == {"maps": 2, "ads": 0}
+        scheduler.unit = CPUS
+        assert {job.team: job.size for job in scheduler.read().jobs} == {"maps": 32, "ads": 4}
+
+
+@pytest.mark.parametrize("plant", ["slurm:", "kubernetes-jobs:"])
+@pytest.mark.parametrize("earlier_version", [False, True])
+def test_a_log_folder_keeps_its_unit(tmp_path, monkeypatch, plant, earlier_version):
+    scheduler = FakeScheduler()
+    monkeypatch.setattr(deploy, "open_scheduler", Mock(return_value=scheduler))
+    monkeypatch.setattr(deploy, "ray_session", lambda *_: nullcontext())
+    monkeypatch.setattr(deploy, "Agents", Mock())
+    if earlier_version:
+        save = History.save
+        monkeypatch.setattr(History, "save", lambda self, *rest: save(replace(self, unit=None), *rest))
+        scheduler.jobs["a"] = held_job("a", state=JobState.FINISHED, start=at(0), end=time.time() + HOUR)
+    prices = PriceOptions(str(write_falling_prices(tmp_path / "prices.csv")))
+    request = deploy.HoldingRequest(plant, prices, steps=1, log=str(tmp_path / "log"))
+    for unit in ("cpu", None):
+        scheduler.unit = GPUS
+        report, _ = deploy.hold_jobs(replace(request, unit=unit), print)
+        assert (scheduler.unit, report.unit) == (CPUS, "price x CPUs x hours")
+    scheduler.jobs["b"] = held_job("b")
+    with pytest.raises(ConfigurationError, match="counts CPUs, not GPUs"):
+        deploy.hold_jobs(replace(request, unit="gpu"), print)
+    assert scheduler.writes == 0
