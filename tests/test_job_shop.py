@@ -17,6 +17,7 @@ from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
+from tests.recipes import Recipe
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 SHORT = (
@@ -120,6 +121,18 @@ def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
     assert "m2" in schedule.with_suffix(".svg").read_text()
     with h5py.File(record) as file:
         assert {int(number) for numbers in file["episodes"].values() for number in numbers} == {0, 1, 2, 3}
+
+
+def test_the_manuals_orders_are_done_when_the_longer_one_is(trained, ray_cluster, tmp_path, monkeypatch):
+    """The short order leaves the mill before the long one needs it."""
+    recipe = Recipe("docs/job_shop.md", "Your own orders")
+    assert Recipe("README.md", "Your own problem").commands == recipe.commands[:1]
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "orders.csv").write_text(recipe.block("csv"))
+    for words, policy in zip(recipe.commands, ("mwkr", "trained", "tabu"), strict=True):
+        command(*(trained[0] if word == "runs/NAME" else word for word in words))
+        makespans = checked_makespans(tmp_path / "orders.csv", tmp_path / "schedule.csv")
+        assert list(makespans[policy].values()) == [12 + 30]
 
 
 def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, orders, monkeypatch):

@@ -97,8 +97,6 @@ def audit_episodes(
 
     ``run`` is the folder of the ``training``, whose digests show whether a file has changed since.
     """
-    if problem.factory is not None:
-        return DataAudit()
     fingerprints, batches = _survey(problem, num_episodes, seed)
     played = [key for records in batches for key in _played_keys(records)]
     audit = DataAudit(

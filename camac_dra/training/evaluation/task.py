@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
-from camac_dra.training.evaluation.held_out import audit_comparison
+from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -111,12 +111,16 @@ class Task(ABC):
     def describe_baselines(self, heuristics: Sequence[str]) -> str:
         """Return the phrase that follows ``Comparing with``."""
 
+    def audit(self) -> DataAudit:
+        """Return the audit of the test episodes. By default, their seed makes them held out."""
+        return DataAudit()
+
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the title of the final comparison's progress."""
         episodes = self.config.training.evaluation_episodes
         return (
             f"Comparing with {self.describe_baselines(heuristics)} "
-            f"on {episodes} {audit_comparison(self.config).adjective} episode{'s' * (episodes > 1)}"
+            f"on {episodes} {self.audit().adjective} episode{'s' * (episodes > 1)}"
         )
 
     def describe_deployment(self) -> str | None:

@@ -18,7 +18,7 @@ from camac_dra.training.evaluation.baseline_results import (
     run_baselines,
 )
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
-from camac_dra.training.evaluation.held_out import audit_comparison
+from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
 from camac_dra.training.evaluation.policy_jobs import PolicyJob, has_starting_weights
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
@@ -139,6 +139,10 @@ class AllocationTask(Task):
         random = self.heuristics()["random"]()
         others = [name for name in self.default_heuristics() if name != random.name]
         return self.compare(random, others, "RUN", learning=None, background=None).to_dict()
+
+    def audit(self) -> DataAudit:
+        """Compare the configuration's test data with its training data."""
+        return audit_comparison(self.config)
 
     def describe_baselines(self, heuristics: Sequence[str]) -> str:
         """Return the number of heuristics and their time limit."""

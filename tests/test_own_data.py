@@ -1,0 +1,163 @@
+"""The manual's recipes for one's own data give results that were worked out independently."""
+
+from __future__ import annotations
+
+import json
+import re
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra.cli.data import with_data
+from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.oracle import record_episodes
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.run import main
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.utils.config.config_loader import build_config
+from tests.recipes import Recipe
+
+OPTIONS = "environment.dynamics.options"
+SHORT = "--training.num_episodes 4 --training.total_envs 4 --training.population 4 --training.name NAME"
+PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli"
+
+
+@pytest.fixture(autouse=True)
+def empty_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+
+
+@pytest.fixture
+def run(capsys):
+    """Return a function that runs a command, and returns its output, its JSON and the policies' metrics."""
+
+    def run(words, more=""):
+        trains = words[0] != "evaluate"
+        assert main([*words, *more.split(), *(SHORT if trains else "--json out.json").split()]) == 0
+        stored = json.loads(Path("runs/NAME/comparison.json" if trains else "out.json").read_text())
+        screen = " ".join(" ".join(capsys.readouterr()).split())
+        return screen, stored, {row["name"]: row["measures"] for row in stored["rows"]}
+
+    return run
+
+
+def flow_shop(num_orders):
+    """Return equal orders whose makespan is 2 + 3 * num_orders, since the second machine never idles."""
+    return "order,machine,time\n" + "".join(f"{n},lathe,2\n{n},drill,3\n" for n in range(num_orders))
+
+
+def test_own_orders_in_manufacturing(run):
+    recipe = Recipe("docs/scenarios/manufacturing.md", "Your own orders")
+    training, evaluation = recipe.commands
+    Path("orders.csv").write_text(recipe.block("csv"))
+    screen, stored, rows = run(
+        training, "--training.evaluation_episodes 3 --environment.max_episode_length 3"
+    )
+    assert rows["mwkr"]["makespan"] == 12 + 30
+    assert "held-out" not in screen
+    assert re.search(r"Verdict: a \w+ \w+ \w+ on training data.*Not held out.*replay 1 instance", screen)
+    assert stored["held_out"] is stored["verdict"]["held_out"] is False
+    assert (stored["verdict"]["num_samples"], stored["verdict"]["interval"]) == (1, None)
+    report = Path("runs/NAME/report.html").read_text("utf-8")
+    assert re.findall("Not held out|not seen in training", report) == ["Not held out"]
+
+    Path("next_week.csv").write_text(flow_shop(10))
+    screen, stored, rows = run(evaluation, "--heuristics fifo")
+    assert (rows["fifo"]["makespan"], stored["held_out"]) == (2 + 3 * 10, True)
+    assert "1 held-out episode," in screen
+
+    Path("next_week.csv").write_text(flow_shop(2))
+    Path("orders.csv").write_text(flow_shop(3))
+    screen, stored, rows = run(evaluation, "--heuristics fifo --environment.max_episode_length 1")
+    assert (rows["fifo"]["cut_off"], stored["held_out"]) == (0.75, None)
+
+
+def test_own_pods(run):
+    recipe = Recipe("docs/scenarios/cloud.md", "Your own pods")
+    training, evaluation = recipe.commands
+    Path("pods.csv").write_text(recipe.block("csv"))
+    small = "--environment.num_agents 2 --environment.max_episode_length 54 --training.evaluation_episodes 2"
+    _, stored, rows = run(training, f"{small} --training.report false")
+    assert rows["trained"]["gpu_allocation"] == pytest.approx(0.9)  # three pods of 0.3 fit on a GPU
+    assert stored["num_trained_on"] == 100
+
+    Path("next_week.csv").write_text(f"{PODS}\n100,128,1,70\n")
+    _, stored, rows = run(evaluation, "--heuristics none")
+    assert rows["trained"]["gpu_allocation"] == pytest.approx(14 * 0.07)
+    assert (rows["trained"]["cut_off"], stored["held_out"]) == (0.0, True)
+
+
+@pytest.mark.parametrize(("stay", "share"), [("null", "62.5"), ("trace", "70.0")])
+def test_the_result_says_how_many_pods_a_fixed_length_cuts_off(run, stay, share):
+    """Three pods arrive, of the 8 that fill the host and the 10 in the trace."""
+    Path("hosts.csv").write_text("cpu_milli,memory_mib,gpu,model\n64000,65536,2,T4\n")
+    pods = [f"1000,1024,1,250,{time},99" for time in range(10)]
+    Path("pods.csv").write_text("\n".join([f"{PODS},creation_time,deletion_time", *pods]))
+    screen, stored, _ = run(
+        "evaluate --scenario cloud --policy fgd --heuristics none --data pods.csv --episodes 2".split(),
+        f"--{OPTIONS}.hosts hosts.csv --{OPTIONS}.stay {stay} --environment.num_agents 1 "
+        "--environment.max_episode_length 3",
+    )
+    assert f"up to {share} % of their data unplayed" in screen
+    assert stored["rows"][0]["interval"] is None
+
+
+def test_breakdowns_get_steps_of_their_own():
+    config = build_config("manufacturing", {OPTIONS: {"time_between_failures": 300}})
+    rule = make_heuristic("spt", config)
+    assert evaluate(rule, config, 4, 0).means()["cut_off"] > 0.0
+    assert evaluate(rule, with_data(config, None, {}, trains=True), 4, 0).means()["cut_off"] == 0.0
+
+
+@pytest.mark.parametrize("size", [None, "full"])
+@pytest.mark.parametrize("name", ["cloud", "manufacturing"])
+def test_the_shipped_configurations_have_room_for_their_data(name, size):
+    config = build_config(name, size=size)
+    assert with_data(config, None, {}, trains=True) == config
+
+
+def test_own_chain(run):
+    (words,) = Recipe("docs/scenarios/supply_chain.md", "Your own chain").commands
+    words[-1] = words[-1].replace("{", "{demand_deviation: 0, ")
+    _, _, rows = run(["evaluate", *words], "--policy what_was_sold --heuristics none --episodes 1")
+    # Both stocks fall to 10 and stay there. The factory buys material from the third of 30 periods.
+    holding = 0.2 * (20 + 29 * 10) + 0.1 * (40 + 30 + 20 + 27 * 10)
+    assert rows["what_was_sold"]["profit"] == pytest.approx(2.0 * 300 - 0.5 * 280 - holding)
+
+
+def test_own_scenario(run, tmp_path, monkeypatch):
+    """With a machine for each order, last_minute pays the prices of the hours just before the due date."""
+    recipe = Recipe("docs/scenarios.md", "Your own scenario")
+    Path("my_workshop.py").write_text(recipe.block("python"))
+    settings = recipe.block("yaml").replace("tests.environment.", "my_").replace("machines: 2", "machines: 5")
+    Path("my.yaml").write_text(settings)
+    monkeypatch.syspath_prepend(tmp_path)
+    _, _, rows = run(
+        ["evaluate"], "--config my.yaml --policy last_minute --heuristics none --episodes 1 --seed 3"
+    )
+    episode = record_episodes(build_config("my.yaml").environment, 1, 3)
+    margins = 1.0 - np.ravel(episode.draws)
+    orders = zip(episode.world["left"][0].astype(int), episode.world["due"][0].astype(int), strict=True)
+    earned = sum(margins[due - hours : due].sum() for hours, due in orders)
+    assert rows["last_minute"]["efficiency"] == pytest.approx(earned)
+
+
+def test_own_trace_and_reward():
+    """The fair shares are 4 and 8, so the grants (2, 2) and (3, 8) are worth 2 / 8 and 3 / 4."""
+    code = {}
+    exec(Recipe("docs/custom.md", "A reward").block("python"), code)
+    header = re.search("`(timestamp,.*?)`", Recipe("docs/custom.md", "Your own problem or code").text)[1]
+    Path("my.csv").write_text(f"{header}\n0,a,cpu,2\n0,a,ram,2\n0,b,cpu,3\n0,b,ram,8\n")
+    problem = {
+        "agent_names": ["a", "b"],
+        "num_resources": 2,
+        "resource_limits": {"cpu": 8, "ram": 16},
+        "max_episode_length": 1,
+        "dynamics": {"kind": "replay", "replay": {"demand": "my.csv"}},
+        "reward_fn": code["balanced"],
+        "credit": "individual",
+    }
+    env = VectorEnvironment(problem)
+    env.reset()
+    assert env.step_requests(env.state.pending).rewards.tolist() == [[0.25, 0.75]]
