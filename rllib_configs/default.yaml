@@ -24,7 +24,7 @@ environment:  # the agents and the resources that they share
       load: 0.85  # mean demand as a fraction of capacity
 
   mechanism: proportional  # how scarce capacity is divided; also max_min, priority, whole, ...
-  contention: 1.0  # capacity lost per unit of overload; 0: none
+  contention: 1.0  # capacity lost per unit of overload; 0: none, which suits a trace
   reward_function: efficiency  # or fairness, hybrid, weighted (several objectives)
 
   observation_type: partial  # own state plus sums over neighbours; graph: each neighbour; full: all agents

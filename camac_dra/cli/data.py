@@ -13,9 +13,9 @@ from camac_dra.utils.schema import Config
 DATA = {
     "--data": path_option(
         "FILE",
-        "Read the scenario's own input from this file. For cloud, it is a table of pods. For job_shop and "
-        "manufacturing, it holds the orders: a CSV or Excel table with the columns order, machine and time, "
-        "or an OR-Library or Taillard text file.",
+        "Read the scenario's own input from this CSV or Excel file: charging sessions for smart_grid, pods "
+        "for cloud, or orders for job_shop and manufacturing. Orders have the columns order, machine and "
+        "time, or are an OR-Library or Taillard text file.",
     )
 }
 SCHEDULE = {
@@ -36,12 +36,14 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     """
     from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
 
+    scenario = dynamics_class(config.environment)
+    config = config.with_value("environment", config.environment.with_defaults_of(scenario))
     settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
     chosen = make_room_for_data(chosen, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
-    if not dynamics_class(config.environment).data_sizes(played.environment):
+    if not scenario.data_sizes(played.environment):
         return chosen
     fitted = fit_run_to_data(played)
     for setting in settings:
@@ -84,10 +86,14 @@ def _select_file(config: Config, path: str, settings: Collection[str], *, trains
     problem = config.environment
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)
+    if problem.dynamics.kind == "sessions":  # its settings have their own section
+        from camac_dra.environment.scenarios.smart_grid.own_site import with_sessions
+
+        return with_sessions(config, path, settings, trains=trains)
     if (selection := dynamics_class(problem).data_options(path)) is None:
         raise ConfigurationError(
             f"--data: {problem.factory or problem.dynamics.kind!r} takes its input from the environment "
-            "settings. To schedule your own orders, train with --config job_shop"
+            "settings. Use --scenario smart_grid for sessions, cloud for pods, or job_shop for orders"
         )
     chosen, num_episodes = selection
 

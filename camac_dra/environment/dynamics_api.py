@@ -258,13 +258,14 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
 
 
 def fit_to_data(problem: EnvironmentConfig) -> EnvironmentConfig:
-    """Return ``problem`` with the `Dynamics.data_sizes` of its scenario.
+    """Return ``problem`` with the `Dynamics.data_sizes` and the inherited defaults of its scenario.
 
     Raises:
         ConfigurationError: another setting contradicts these sizes.
         TraceError: the scenario's data are malformed.
     """
-    return _resized(problem, dynamics_class(problem).data_sizes(problem))
+    scenario = dynamics_class(problem)
+    return _resized(problem.with_defaults_of(scenario), scenario.data_sizes(problem))
 
 
 def _resized(problem: EnvironmentConfig, sizes: dict[str, Any]) -> EnvironmentConfig:

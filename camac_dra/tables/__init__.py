@@ -4,6 +4,7 @@ The package's layers are listed below, highest first. A layer imports only from 
 so there are no import cycles.
 
 - ``configuration``: the YAML file and the traces that ``init`` writes.
+- ``event_times``: the time columns of a trace of events, such as charging sessions.
 - ``prices/``: price tables, aligned with the steps of the demand.
 - ``reading``: the pipeline from a file to a `Demand`.
 - ``row_forms``, ``step_length``, ``summary``, ``demand``: the choice of time steps, the resulting `Demand`

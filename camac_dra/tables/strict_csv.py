@@ -9,7 +9,7 @@ import copy
 import difflib
 import re
 from collections.abc import Callable, Iterator, Sequence
-from datetime import timedelta, timezone, tzinfo
+from datetime import timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -162,49 +162,31 @@ class Trace:
         first = self._first[self.columns.index(column)]
         if re.fullmatch(decimals.NUMBER, first):
             return pd.Series(self.numbers(column, -np.inf))
-        return self.times(column, pd.to_datetime([first], format="ISO8601", errors="coerce").tz)
+        return self.times(column)
 
     def has_utc_offset(self, column: str) -> bool:
         """Return whether the timestamps in a column state their offset from UTC."""
         return not np.isnan(_utc_offset(self._first[self.columns.index(column)][_DATE_LENGTH:]))
 
-    def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
-        """Return a column (J,) of ISO 8601 timestamps, converted to the time zone ``zone``.
+    def times(self, column: str) -> pd.Series:
+        """Return a column (J,) of ISO 8601 timestamps, converted to the UTC offset of the first row.
 
-        If no zone is given, the result uses the UTC offset that all the timestamps share.
-
-        Times without an offset are local to ``zone``, or UTC if no zone is given. Local times that daylight
-        saving skips or repeats are rejected. If ``optional`` is true, empty cells become NaT.
+        Times without an offset count as UTC.
         """
-        first = self._first[self.columns.index(column)]
-        first_offset = _utc_offset(first[_DATE_LENGTH:]) if first else None  # seconds ahead of UTC
+        first_offset = _utc_offset(self._first[self.columns.index(column)][_DATE_LENGTH:])
+        local = np.isnan(first_offset)
 
         def convert(cells: pd.Series) -> pd.Series:
-            nonlocal first_offset
-            present = (cells != "").to_numpy() | (not optional)
             times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
             rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
             is_invalid = times.isna() | cells.isin(("now", "today"))  # pandas would read the clock
-            self._reject_cells(cells, present & is_invalid.to_numpy(), column, rule)
-            ahead = parse_utc_offsets(cells)
-            if first_offset is None:
-                first_offset = next(iter(ahead[present]), None)
-            local = first_offset is None or np.isnan(first_offset)
+            self._reject_cells(cells, is_invalid, column, rule)
             rule = f"must have {'no' if local else 'an'} offset from UTC, like the other rows"
-            self._reject_cells(cells, present & (np.isnan(ahead) != local), column, rule)
-            if not local and zone is None:
-                rule = "must have the same offset from UTC in all rows unless a timezone is set"
-                self._reject_cells(cells, present & (ahead != first_offset), column, rule)
-            if not local or zone is None:
-                return times
-            times = times.dt.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").dt.tz_convert(None)
-            rule = f"must occur exactly once in {zone}, or have an offset from UTC"
-            self._reject_cells(cells, present & times.isna().to_numpy(), column, rule)
+            self._reject_cells(cells, np.isnan(parse_utc_offsets(cells)) != local, column, rule)
             return times
 
         times = pd.Series(self._convert_column(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
-        own = timedelta(seconds=0.0 if first_offset is None or np.isnan(first_offset) else first_offset)
-        return times.dt.tz_convert(zone or timezone(own))
+        return times.dt.tz_convert(timezone(timedelta(seconds=0.0 if local else first_offset)))
 
     def _find_header(self, required: Sequence[str]) -> Header:
         head = head_of(next(with_line_feeds(self._file.chunks()), b""))

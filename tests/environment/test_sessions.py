@@ -343,25 +343,24 @@ def test_time_slots_are_independent_of_the_utc_offset_used_in_the_file(tmp_path:
         ]
         assert table.first.tolist() == [20, 8]
         assert table.last.tolist() == [22, 10]
-    with pytest.raises(TraceError, match="line 3: arrival must have an offset from UTC, like the other rows"):
+    with pytest.raises(TraceError, match=r"line 3: arrival .* a UTC offset in all rows or in none"):
         clock_change(tmp_path, [*other, naive[0]][1:], timezone=CALIFORNIA)
 
 
 def test_nonexistent_local_time_is_rejected(tmp_path: Path) -> None:
     rows = ["a,2019-03-10T01:00:00,2019-03-10T02:30:00,1"]
-    message = rf"clocks\.csv, line 2: departure must occur exactly once in {CALIFORNIA}"
+    message = rf"clocks\.csv, line 2: departure must be a time that exists in {CALIFORNIA}"
     with pytest.raises(TraceError, match=message):
         clock_change(tmp_path, rows, timezone=CALIFORNIA)
 
 
-def test_mixed_utc_offsets_require_a_time_zone(tmp_path: Path) -> None:
+def test_mixed_utc_offsets_reveal_the_clock_change(tmp_path: Path) -> None:
     rows = [
         "a,2019-03-10T01:00:00-08:00,2019-03-10T04:00:00-07:00,1",
         "b,2019-03-10T12:00:00-07:00,2019-03-10T13:00:00-07:00,1",
     ]
-    message = r"line 3: arrival must have the same offset from UTC in all rows unless a timezone is set"
-    with pytest.raises(TraceError, match=message):
-        clock_change(tmp_path, rows)
+    table = clock_change(tmp_path, rows).table
+    assert (table.first.tolist(), table.last.tolist()) == ([1, 11], [3, 12])
 
 
 @pytest.mark.parametrize("timezone", [CALIFORNIA, None])
@@ -474,31 +473,32 @@ def test_current_prices_and_features_are_independent_of_future_prices(
 
 def test_prices_must_cover_every_simulated_day(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
     for rows, lacking in (
-        (half_hours[:40], "2019-07-02T00:00"),
-        (half_hours[:6] + half_hours[8:], "2019-07-01T02:00"),
+        (half_hours[:40], "2019-07-02 00:00"),
+        (half_hours[:6] + half_hours[8:], "2019-07-01 02:00"),
     ):
-        with pytest.raises(TraceError, match=rf"prices\.csv: there is no price for .*{lacking}"):
+        with pytest.raises(TraceError, match=rf"prices\.csv: 'price' has no value for {lacking}"):
             priced_dynamics(tmp_path, sessions, rows, FORECASTS)
 
 
 @pytest.mark.parametrize(
     ("row", "message"),
     [
-        (
-            "2019-07-01T06:00Z,1,1,1",
-            "time must be later than the time in the previous line, got '2019-07-01T06:00Z'",
-        ),
-        ("2019-07-01T06:30Z,nan,1,1", "price must be a finite number, zero or more, got 'nan'"),
-        ("2019-07-01T06:30Z,1,-1,1", "forecast_120min must be a finite number, zero or more, got '-1'"),
-        ("yesterday,1,1,1", "time must be a date and time as in 2019-05-01T08:15:00-07:00, got 'yesterday'"),
+        ("2019-07-01T06:00Z,1,1,1", "Different prices for the same time are averaged"),
+        ("2019-07-01T06:30Z,nan,1,1", "no price in 'price', such as line 3"),
+        ("yesterday,1,1,1", "no time in 'time', such as line 3"),
     ],
 )
-def test_malformed_prices_are_rejected(
-    tmp_path: Path, sessions: str, half_hours: list[str], row: str, message: str
+def test_malformed_price_rows_are_reported(
+    tmp_path: Path,
+    sessions: str,
+    half_hours: list[str],
+    row: str,
+    message: str,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
     half_hours[1] = row
-    with pytest.raises(TraceError, match=rf"prices\.csv, line 3: {message}"):
-        priced_dynamics(tmp_path, sessions, half_hours, FORECASTS)
+    priced_dynamics(tmp_path, sessions, half_hours, FORECASTS)
+    assert message in caplog.text
 
 
 # Malformed sessions
@@ -507,7 +507,7 @@ def test_malformed_prices_are_rejected(
 @pytest.mark.parametrize(
     ("row", "message"),
     [
-        ("a,,2019-07-01T05:00Z,1,", "arrival must be a date and time as in .*, got ''"),
+        ("a,,2019-07-01T05:00Z,1,", "arrival must not be empty"),
         ("a,2019-07-01T04:00Z,noon,1,", "departure must be a date and time as in .*, got 'noon'"),
         ("a,2019-07-01T04:00Z,2019-07-01T03:00Z,1,", "departure must not be before arrival"),
         ("a,2019-07-01T04:00Z,2019-07-01T05:00Z,inf,", "amount must be a finite number, .* got 'inf'"),

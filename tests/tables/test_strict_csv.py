@@ -59,12 +59,12 @@ def sites(path: str) -> None:
         (
             sessions,
             SESSIONS + "b,2024-03-01T08:00-05:00,2024-03-01T14:00Z,7\n",
-            "line 3: arrival .* same offset",
+            "line 3: arrival .* offsets of a single time zone",
         ),
         (
             sessions,
             SESSIONS + "b,2024-03-01T08:00,2024-03-01T14:00Z,7\n",
-            "line 3: arrival must have an offset",
+            "line 3: arrival .* offset in all rows or in none",
         ),
         (pods, PODS + "4000,2048,1,100000\n", "line 3: gpu_milli must be at most 1000"),
         (hosts, HOSTS + "64,262144,8,T4\n", "line 3: cpu_milli must be at least 1000 .one core"),

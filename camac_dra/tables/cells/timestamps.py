@@ -73,7 +73,7 @@ _REWRITES = (
 # Anchored as a whole, or the search would try every alternative at every position.
 _ANY_RARE = "^(?:" + "|".join(form if form[0] == "^" else f"(?s:.*){form}" for form, _ in _REWRITES) + ")"
 _ISO = r"^(?:19|20)\d\d-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)?$"
-_ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{1,6})?(Z|[+-]\d\d:\d\d)$"
+_ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[+-]\d\d:\d\d)$"
 _NUMERIC_DAY = re.compile(r"(\d+)([-/. ])(\d{1,2})(?:[-/. ](\d+))?$")
 _DIGITS = re.compile(r"(\d{4})(\d\d)(\d\d)$")
 _LENGTH = (
@@ -185,20 +185,29 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
     if share(texts, _ISO) == 1.0 and (stamps := _parse_iso(texts, None)) is not None:
         return ParsedTimestamps(stamps)
     if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _parse_iso(texts, "UTC")) is not None:
-        offset = _offset_seconds(str(texts[0])[19:].lstrip(".0123456789"))
+        offset = _offset_seconds(str(texts[0])[16:].lstrip(":.0123456789"))
         return ParsedTimestamps(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
     clock = np.where(found["h"] == "", 0.0, _clock_seconds(found))
     days, unclear = _parse_days(list(different), has_clock=bool(clock.any()), day_first=day_first)
-    zone, zones = pd.factorize(found["zone"] + found["ahead"])
-    ahead = np.array([_offset_seconds(text) for text in zones])[zone]  # (D,)
+    ahead = _offsets_of(found)
     seconds = days[place] + clock
     has_offset = np.isfinite(ahead)
     if not has_offset.any():
         return ParsedTimestamps(seconds, unclear=unclear)
     offset = float(ahead[has_offset.argmax()])
     return ParsedTimestamps(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
+
+
+def utc_offsets(texts: pa.Array) -> np.ndarray:
+    """Return the seconds (D,) by which each timestamp is ahead of UTC, or NaN if it does not say."""
+    return _offsets_of(parts(texts, _MOMENT))
+
+
+def _offsets_of(found: pd.DataFrame) -> np.ndarray:
+    zone, zones = pd.factorize(found["zone"] + found["ahead"])
+    return np.array([_offset_seconds(text) for text in zones])[zone]
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:

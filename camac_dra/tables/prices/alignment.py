@@ -166,6 +166,44 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
     )
 
 
+def prices_at(
+    table: PriceTable,
+    series: PriceSeries,
+    times: np.ndarray,
+    needed: np.ndarray,
+    zone: tzinfo | None,
+    notes: list[str],
+) -> np.ndarray:
+    """Return the value (T,) of a series at each Unix time, for a site in ``zone``.
+
+    As in `align_prices`, a table of one day or week repeats, and a short gap takes the price before it. Times
+    that are not ``needed`` (T,) may lie outside the table, and then take its first or last price.
+
+    Raises:
+        TraceError: too many of the needed times have no price.
+    """
+    period = _format_period(table, series)
+    series = _without_absurd(series, notes)
+    values = table.mean_prices(series, times, 1.0)
+    if table.dated and (needed & ((times < series.starts[0]) | (times >= series.ends[-1]))).any():
+        table = _as_tariff(replace(table, series=[series]), zone)
+        values = table.mean_prices(table.series[0], times, 1.0)
+        if table.cycle is not None:
+            notes.append(f"The prices of {period} are repeated.")
+    previous = np.maximum(np.searchsorted(series.starts, times, side="right") - 1, 0)
+    if (missing := np.isnan(values) & needed).any():
+        unfilled = missing & ((times < series.starts[0]) | (times - series.ends[previous] >= MAX_GAP))
+        first = dates_of(wall_clock(times[unfilled if unfilled.any() else missing][:1], zone))[0]
+        gap = (
+            f"{series.name!r} has no value for {first:%Y-%m-%d %H:%M}, and lacks {missing.sum():,} of the "
+            f"{needed.sum():,} steps with demand"
+        )
+        if unfilled.any() or missing.sum() > MAX_MISSING * needed.sum():
+            raise TraceError(f"{table.name}: {gap}. It has {period}, but must cover the demand")
+        notes.append(f"{gap}. They take the value before them.")
+    return np.where(np.isnan(values), series.values[previous], values)
+
+
 def _align_forecasts(table: PriceTable, steps: _Steps, notes: list[str]) -> np.ndarray:
     """Return the forecasts (T, R), with NaN in their gaps; raise `TraceError` if there are none."""
     columns = []

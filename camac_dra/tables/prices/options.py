@@ -19,6 +19,7 @@ class PriceOptions:
     node: str | None = None  # selects the rows with this cell, or with these comma-separated cells
     stamps: str | None = None  # "start" or "end": the edge of its interval that a time marks
     forecast_optional: bool = False  # whether to go on without a forecast that is missing or unreadable
+    extra_columns: str | None = None  # a pattern for the headings of the columns in `PriceTable.extras`
 
 
 def is_url(source: str) -> bool:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, tzinfo
 from pathlib import Path
+
+import pyarrow as pa
 
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
@@ -68,7 +71,11 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
     with reading_forecast:
         forecast = selected_column(table, options.forecast, "--price_forecast")
     numbers = [one for one in table.columns if one.kind is Kind.NUMBER and one is not forecast]
-    prices = [chosen, forecast, *filter(price_rank, numbers)]
+    extras = [
+        one for one in numbers if options.extra_columns and re.fullmatch(options.extra_columns, one.name)
+    ]
+    numbers = [one for one in numbers if one not in extras]
+    prices = [chosen, forecast, *extras, *filter(price_rank, numbers)]
     try:
         stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
     except TraceError as error:  # the shared layers name the option of the demand
@@ -104,6 +111,8 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
         zone=stamps.zone,
         zone_source=stamps.zone_source,
         unit=units.pop() if len(units) == 1 else None,
+        extras=[build_series(table, stamps, one, *assigned[0][1:]) for one in extras],
+        time_texts=table.column(stamps.names[0]).texts if stamps.unix else pa.array([], pa.string()),
         labels=constant_labels(table),
         notes=table.notes + _describe_unused([one for one in numbers if one not in used], options),
     )

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo
 
 import numpy as np
+import pyarrow as pa
 
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.prices.time_zones import dates_of, wall_clock
@@ -53,6 +54,9 @@ class PriceTable:
     unit: str | None = None  # such as EUR/MWh
     labels: dict[str, str] = field(default_factory=dict)  # cells that all rows share, by heading
     notes: list[str] = field(default_factory=list)
+    extras: list[PriceSeries] = field(default_factory=list)  # see `PriceOptions.extra_columns`
+    # The distinct cells of the first time column. If they have UTC offsets, `zone` has only the first.
+    time_texts: pa.Array = field(default_factory=lambda: pa.array([], pa.string()), repr=False)
 
     @classmethod
     def single(cls, price: float, resources: list[str], start: float, end: float) -> PriceTable:

@@ -12,8 +12,9 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
 
 import numpy as np
 import pandas as pd
+import pyarrow as pa
 
-from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.cells.timestamps import HOUR, parse_timestamps, utc_offsets
 from camac_dra.tables.cells.zones import offset_zone, parse_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -75,6 +76,29 @@ def _convert(times: np.ndarray, convert: Callable[[datetime], datetime]) -> np.n
     quarters, index = np.unique(times - rest, return_inverse=True)
     converted = [convert(_EPOCH + timedelta(seconds=one)).timestamp() for one in quarters.tolist()]
     return np.asarray(np.array(converted)[index] + rest)
+
+
+def zone_of_timestamps(texts: pa.Array) -> tzinfo | None:
+    """Return a zone that has the UTC offset of each timestamp, or None if there is none.
+
+    If the offset changes, this is the first of the IANA zones that fit, so its name means nothing.
+    """
+    offsets = utc_offsets(texts)
+    if not np.isfinite(offsets).any():
+        return None
+    parsed = parse_timestamps(texts)
+    known = np.isfinite(parsed.seconds)
+    utc = parsed.seconds[known] - parsed.utc_offset
+    offsets = offsets[known]
+    _, probes = np.unique(offsets, return_index=True)
+    if len(probes) == 1:
+        return offset_zone(offsets[0])
+
+    def fits(zone: tzinfo, rows: np.ndarray | slice) -> bool:
+        return np.allclose(wall_clock(utc[rows], zone) - utc[rows], offsets[rows], atol=1.0)
+
+    zones = map(ZoneInfo, sorted(available_timezones()))
+    return next((zone for zone in zones if fits(zone, probes) and fits(zone, slice(None))), None)
 
 
 def iana_name(zone: tzinfo | None) -> str | None:

@@ -334,6 +334,7 @@ _ADDED_SETTINGS = (
     "environment.dynamics.replay.price_published",
     "environment.dynamics.replay.price_table",
     "environment.dynamics.replay.price_unit",
+    "environment.dynamics.sessions.price_table",
     "model.bidding",
     "model.convolution",
     "training.agent_ids",

@@ -238,6 +238,9 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     protocol, even ``none``, would override ``environment.agreement`` when the dict is loaded again.
     """
     data = plain(config.model_dump(exclude_defaults=changed_only))
+    for name, default in config.environment.derived_defaults().items():
+        if (value := getattr(config.environment, name)) != default:  # even if it is the general default
+            data.setdefault("environment", {}).setdefault(name, value)
     if config.environment.agreement is not None:
         data.get("coordination", {}).pop("protocol", None)
     if config.environment.factory is not None:  # if omitted, it would become ``auto``

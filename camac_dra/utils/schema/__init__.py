@@ -149,6 +149,7 @@ class Config(Section):
             A dict that maps the dotted path of each setting that was reset to the reason it has no effect.
         """
         ignored = dict[str, str]()
+        derived = self._derived_paths()
         built_in = self.environment.factory is None
         self._set_rllib_model_type()
         self._choose_bidding()
@@ -172,7 +173,7 @@ class Config(Section):
                 self._set(path, self.default_at(path))
         if built_in:
             self._apply_protocol_defaults()
-        return ignored
+        return {path: reason for path, reason in ignored.items() if path not in derived}
 
     def _unused(self, condition: If) -> dict[str, str]:
         """Return the reason, by path, for each changed setting that needs ``condition`` while it fails."""
@@ -304,7 +305,7 @@ class Config(Section):
     def _sync_aliases(self) -> None:
         """Copy values between settings and their aliases."""
         for name, other in TWO_NAMES:
-            if not self._is_default(name) and self._is_default(other):
+            if not self._is_default(name) and (self._is_default(other) or other in self._derived_paths()):
                 self._set(other, self.value_at(name))
             elif self.default_at(name) is not None and self._is_default(name):
                 self._set(name, self.value_at(other))
@@ -331,6 +332,11 @@ class Config(Section):
 
     def _is_default(self, path: str) -> bool:
         return bool(self.value_at(path) == self.default_at(path))
+
+    def _derived_paths(self) -> set[str]:
+        """Return the paths of the settings that were left to `EnvironmentConfig.derived_defaults`."""
+        names = self.environment.derived_defaults().keys() - self.environment.model_fields_set
+        return {f"environment.{name}" for name in names}
 
     def _set(self, path: str, value: Any) -> None:
         """Set the value at a dotted path.

@@ -26,6 +26,7 @@ from camac_dra.utils.schema.base import (
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.constraints import ConstraintsConfig, GroupConfig
 from camac_dra.utils.schema.foreign import ForeignProblem
+from camac_dra.utils.schema.scenario_defaults import scenario_defaults
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.schema.traces import DynamicsConfig
 
@@ -91,7 +92,11 @@ SUM_OVER_RESOURCES: dict[str, str | None] = {
 
 
 class EnvironmentConfig(ForeignProblem):
-    """The environment: either the built-in allocation problem or a third-party one made by ``factory``."""
+    """The environment: either the built-in allocation problem or a third-party one made by ``factory``.
+
+    The defaults are those of synthetic demand. Traces and scenarios
+    [replace some of them](problem.md#defaults-by-scenario).
+    """
 
     num_agents: Count = setting(10, "Set the number of agents.")
     agent_prefix: Text = setting("agent", "Agents are named PREFIX_0, PREFIX_1 and so on.")
@@ -259,16 +264,33 @@ class EnvironmentConfig(ForeignProblem):
     seed: Seed = setting(0, "This seed is used if none is passed to reset or to the trainer.")
 
     def settle(self) -> dict[str, str]:
-        """Fill in the defaults that depend on other settings.
-
-        If ``agent_names`` is set, ``num_agents`` defaults to the number of names. If ``patience`` (the
-        deadline for serving demand) is set, ``backlog_limit`` defaults to None.
-        """
-        if self.agent_names is not None and "num_agents" not in self.model_fields_set:
-            object.__setattr__(self, "num_agents", len(self.agent_names))
-        if self.patience is not None and "backlog_limit" not in self.model_fields_set:
-            object.__setattr__(self, "backlog_limit", None)
+        """Fill in the `derived_defaults`."""
+        for name, value in self.derived_defaults().items():
+            if name not in self.model_fields_set:
+                object.__setattr__(self, name, value)
         return {}
+
+    def derived_defaults(self) -> dict[str, Any]:
+        """Return the defaults that follow from the scenario and from other settings, by name."""
+        defaults = scenario_defaults(self.dynamics.kind, self.dynamics) if self.factory is None else {}
+        if self.agent_names is not None:
+            defaults["num_agents"] = len(self.agent_names)
+        if self.patience is not None:
+            defaults["backlog_limit"] = None
+        return defaults
+
+    def with_defaults_of(self, scenario: type) -> EnvironmentConfig:
+        """Return these settings with the defaults that a class inherits from a built-in scenario.
+
+        Validation cannot fill them in, because it imports no code.
+        """
+        defaults: dict[str, Any] = {}
+        for base in reversed(scenario.__mro__) if "." in self.dynamics.kind else ():
+            defaults |= scenario_defaults(f"{base.__module__}.{base.__name__}", self.dynamics)
+        if self.action_type == "bids":
+            defaults.pop("max_multiple", None)
+        unset = {name: value for name, value in defaults.items() if name not in self.model_fields_set}
+        return self.model_copy(update=unset) if unset else self
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each inconsistent size, unknown name and missing option."""

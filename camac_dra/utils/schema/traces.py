@@ -162,7 +162,7 @@ class ReplayEvaluation(Section):
 
 
 class PriceTableConfig(Section):
-    """The options with which `init` read the price file. `deploy --price` reads its file the same way."""
+    """The layout of a price file, as in the options ``--price_column`` and so on of `init`."""
 
     column: Text | None = setting(None, "Name the column of prices. If null, it is detected.")
     time: Text | None = setting(None, "Name the column of times. If null, it is detected.")
@@ -316,14 +316,17 @@ class SessionsConfig(Section):
     """
 
     sessions: File = Field(
-        description="Give the path of a .csv or .csv.gz file, or builtin:NAME. Its columns are station_id, "
+        description="Give the path of a CSV or Excel file, or builtin:NAME. Its columns are station_id, "
         "arrival, departure, amount and, optionally, estimated_departure. Amounts are in unit-hours (kWh "
         "for a resource in kW); with several resources, use one amount_RESOURCE column for each."
     )
     price: File | None = setting(
         None,
-        "Give the path of a .csv or .csv.gz file, or builtin:NAME. Its columns are time, price and, "
-        "optionally, forecast_XXmin. If null, only price_base is used.",
+        "Give the path of any table that `init --price` reads, or builtin:NAME. Columns such as "
+        "forecast_60min are forecasts. Prices may be negative. If null, only price_base is used.",
+    )
+    price_table: PriceTableConfig | None = setting(
+        None, "This section says how to read the price file. If null, the layout is detected."
     )
     start: Day | None = setting(
         None, "Set the first day to use, as YYYY-MM-DD. If null, the trace is used from its first day."
@@ -338,8 +341,8 @@ class SessionsConfig(Section):
     )
     timezone: Text | None = setting(
         None,
-        "Give the time zone in which days begin, such as America/Los_Angeles. If null, the UTC offset of "
-        "the timestamps is used.",
+        "Give the site's time zone, such as America/Los_Angeles. Days begin in it, and it applies to times "
+        "without a UTC offset. If null, the offsets of the sessions are used, or else the prices' zone.",
     )
     slot_minutes: Annotated[float, Field(gt=0, le=1440)] = setting(
         5.0, "Set the length of a step in minutes."
@@ -378,8 +381,10 @@ class SessionsConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Check that ``end`` is not before ``start``."""
+        """Check the order of the days, and that no forecast is selected by name."""
         yield from _check_day_order(self.start, self.end)
+        if self.price_table is not None and self.price_table.forecast is not None:
+            yield "price_table.forecast", "must be null for sessions. Name the column like forecast_60min"
 
     def held_out(self) -> SessionsConfig:
         """Return these settings with the overrides from the ``evaluation`` subsection applied."""

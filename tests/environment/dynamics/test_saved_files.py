@@ -9,12 +9,14 @@ import random
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
-from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
+from camac_dra.environment.scenarios.smart_grid.prices import slot_prices
+from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -153,12 +155,16 @@ def test_forecast_columns_are_recognised_by_their_heading_in_any_letter_case(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     prices = write_file(
-        tmp_path, "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n", "prices.csv"
+        tmp_path,
+        "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n2024-03-01T01:00,4,5,6\n",
+        "prices.csv",
     )
     config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS), price=prices)
-    forecasts, leads = read_prices(config, read_sessions(config, {"power": 20.0}, 288).midnights, 1)
+    forecasts, leads = slot_prices(
+        config, read_sessions(config, {"power": 20.0}, 288).midnights, np.ones((1, 1), bool)
+    )
     assert (forecasts.tolist(), leads.tolist()) == ([[[1.0, 2.0]]], [5.0])
-    assert "'forecast_1h' must be named like forecast_60min" in caplog.text
+    assert "forecast_1h. A forecast must be named like forecast_60min" in caplog.text
 
 
 def test_agent_names_that_differ_only_in_case_trigger_warnings(

@@ -1,28 +1,34 @@
-"""Reads the input files of the charging scenario: the recorded sessions and the prices.
+"""Reads the recorded sessions of the charging scenario.
 
 A session is one stay at a station, such as a vehicle's visit to a charger. A slot is the time interval that
 one environment step covers. The session file gives each session's station, the slots that it occupies and
-its demand. The price file gives the price in each slot.
+its demand.
 """
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
+from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 import numpy as np
 import pandas as pd
 
+from camac_dra.environment.scenarios.smart_grid.prices import warn_of_local_prices, zone_of_prices
+from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.event_times import EventTimes
+from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, format_some_names
 from camac_dra.utils.schema.base import BUILTIN
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.scenario_defaults import slots_per_day
 from camac_dra.utils.schema.traces import SessionsConfig
 
-_FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
-_EXAMPLE = "forecast_60min"
+_MAX_DAYS = 2  # of an episode whose length the data set
+_NOTABLE_SHARE = 0.001  # of the demand
 _RECENT = np.timedelta64(14, "D")
 _MIN_SESSIONS = 30  # minimum number of recent sessions for an estimate
 _STAY_QUANTILE = 0.3  # the quantile that 7 of 10 sessions reach
@@ -49,6 +55,16 @@ class SessionTable:
     announced: np.ndarray
     midnights: pd.DatetimeIndex  # (D,)
     stations: list[str]  # one per agent
+    # (D,) share of the demand that falls after the episode, if each session's is spread evenly over its stay
+    cut_off: np.ndarray
+    notes: list[str]  # for the user, on the demand that episodes do not represent faithfully
+
+    def sum_by_slot(self, values: np.ndarray, num_slots: int) -> np.ndarray:
+        """Return the sum (D, T) of the ``values`` (J,) of the sessions that are present in each slot."""
+        changes = np.zeros((len(self.midnights), num_slots + 1))
+        np.add.at(changes, (self.episode, self.first), values)
+        np.subtract.at(changes, (self.episode, self.last), values)
+        return changes.cumsum(axis=1)[:, :-1]
 
     def kept(self) -> np.ndarray:
         """Return an estimate for each day (D,) of the ratio of a session's actual stay to its announced stay.
@@ -70,6 +86,14 @@ class SessionTable:
         return kept
 
 
+def read_whole_stays(problem: EnvironmentConfig) -> SessionTable:
+    """Return the sessions of ``problem`` in episodes of two days, which hold overnight stays."""
+    config = problem.dynamics.sessions
+    assert config is not None
+    arguments = config, problem.capacities, _MAX_DAYS * slots_per_day(config), problem.agent_names
+    return read_cached([config.sessions, config.price], read_sessions, *arguments)
+
+
 def read_sessions(
     config: SessionsConfig,
     capacities: Mapping[str, float],
@@ -86,61 +110,102 @@ def read_sessions(
         stations: the names of the stations to read. If None, all stations are read, in sorted order.
 
     Raises:
-        TraceError: the file has one of these problems:
-
-            - a column is missing, or a cell is empty, malformed, negative or not finite;
-            - a session leaves before it arrives, or requests more than could ever be served;
-            - the timestamps have different UTC offsets, and no time zone is set;
-            - a name in ``stations`` appears in the file only with different capitalisation;
-            - the selected days and stations have no usable session.
+        TraceError: the file is malformed or ambiguous, a session is impossible, or none is usable.
         ConfigurationError: the time zone is unknown.
     """
-    _check_timezone(config.timezone)
     amounts = ["amount"] if len(capacities) == 1 else [f"amount_{name}" for name in capacities]
     trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts), ["estimated_departure"])
-    arrival, departure = (trace.times(name, config.timezone) for name in ("arrival", "departure"))
-    trace.refuse(departure < arrival, "departure", "must not be before arrival")
+    rows = _read_stays(trace, config)
     station = trace.text("station_id")
     stations = stations or list(station.categories)
     _check_spelling(trace, station, stations)
     if not config.sessions.startswith(BUILTIN):  # the packaged site has idle stations, and others nearby
         _warn_of_unmatched(trace, station, stations)
-    # If a clock change skips midnight, the day starts after the gap. If midnight repeats, use the first.
-    day = arrival.dt.tz_localize(None).dt.normalize()
-    midnight = day.dt.tz_localize(
-        arrival.dt.tz, ambiguous=np.ones(len(arrival), bool), nonexistent="shift_forward"
-    )
-    slot = pd.Timedelta(minutes=config.slot_minutes)
-    rows = pd.DataFrame({"midnight": midnight, "agent": pd.Index(stations).get_indexer(station)})
-    rows["arrival"] = (arrival - midnight) / slot
-    rows["last"] = ((departure - midnight) // slot).clip(upper=episode_length)
-    rows["announced"] = np.inf
-    if "estimated_departure" in trace.columns:
-        announced = trace.times("estimated_departure", config.timezone, optional=True)
-        rows["announced"] = ((announced - midnight) / slot).fillna(np.inf)
+    rows["agent"] = pd.Index(stations).get_indexer(station)
+    rows["last"] = np.floor(rows["departure"]).clip(upper=episode_length).astype(int)
+    days = (rows["departure"] - rows["arrival"]) * 60.0 * config.slot_minutes / DAY
     for name, capacity in zip(amounts, capacities.values(), strict=True):
-        rows[name] = _requested_amounts(trace, name, capacity, departure - arrival) * (
-            60.0 / config.slot_minutes
-        )
-    first = pd.Timestamp(config.start or day.min())
-    last = pd.Timestamp(config.end or day.max())
-    rows = rows[(rows["agent"] >= 0) & (day >= first) & (day <= last)]
-    rows = _resolve_overlaps(rows)
-    if rows.empty:
+        rows[name] = _requested_amounts(trace, name, capacity, days) * (60.0 / config.slot_minutes)
+    day = rows["day"]
+    rows = rows[(rows["agent"] >= 0) & day.between(config.start or day.min(), config.end or day.max())]
+    played = _resolve_overlaps(rows)
+    if played.empty:
         raise TraceError(
             f"{config.sessions}: has no usable charging sessions from {config.start or 'the first day'} to "
             f"{config.end or 'the last day'}. A session must span at least one full time slot "
-            f"({config.slot_minutes:g} minutes). Check the settings start, end and slot_minutes"
+            f"({config.slot_minutes:g} minutes). Check agent_names, start, end and slot_minutes"
         )
-    episode, midnights = pd.factorize(rows["midnight"])
-    arrays = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
+    episode, midnights = pd.factorize(played["midnight"])
+    demand = (rows[amounts] / list(capacities.values())).sum(axis=1)
+    late = demand * _share_after(rows, episode_length)
+    cut_off = late.groupby(rows["midnight"]).sum() / demand.groupby(rows["midnight"]).sum()
     return SessionTable(
         episode,
-        amount=rows[amounts].to_numpy(),
+        amount=played[amounts].to_numpy(),
         midnights=pd.DatetimeIndex(midnights),
         stations=stations,
-        **arrays,
+        cut_off=cut_off[midnights].fillna(0.0).to_numpy(),
+        notes=_describe_omissions(rows, played, demand, episode_length, slots_per_day(config)),
+        **{name: played[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")},
     )
+
+
+def _read_stays(trace: Trace, config: SessionsConfig) -> pd.DataFrame:
+    """Return each session's day and midnight, and its times in fractional slots since that midnight."""
+    written = EventTimes.read(trace, ["arrival", "departure"], ["estimated_departure"])
+    zone = _site_zone(config, written)
+    times = written.unix(zone)
+    trace.refuse(times["departure"] < times["arrival"], "departure", "must not be before arrival")
+    day = wall_clock(times["arrival"], zone) // DAY * DAY
+    # If a clock change skips midnight, the day starts after the gap. If midnight repeats, use the first.
+    midnight, _ = unix_times(day, zone)
+    rows = pd.DataFrame(
+        {name: (own - midnight) / (60.0 * config.slot_minutes) for name, own in times.items()}
+    )
+    rows["announced"] = (
+        rows["estimated_departure"].fillna(np.inf) if "estimated_departure" in rows else np.inf
+    )
+    return rows.assign(day=dates_of(day), midnight=dates_of(midnight).tz_localize(UTC).tz_convert(zone))
+
+
+def _site_zone(config: SessionsConfig, times: EventTimes) -> tzinfo:
+    """Return the time zone from the settings, or else from the sessions, or else from the prices."""
+    if config.timezone is not None:
+        return _named_zone(config.timezone)
+    if times.local:
+        return zone_of_prices(config)
+    if (zone := times.stated_zone()) == UTC:
+        warn_of_local_prices(config)
+    return zone
+
+
+def _share_after(rows: pd.DataFrame, slot: int) -> pd.Series:
+    """Return the share of each stay that lies in whole slots from ``slot`` on."""
+    end = rows["departure"] // 1.0
+    return ((end - slot) / (end - rows["arrival"]).clip(lower=1.0)).clip(0.0, 1.0)
+
+
+def _describe_omissions(
+    rows: pd.DataFrame, played: pd.DataFrame, demand: pd.Series, episode_length: int, day_length: int
+) -> list[str]:
+    """Describe the sessions that are cut off, left out, or played apart from those that they overlap."""
+    is_cut = _share_after(rows, episode_length) > 0.0
+    next_arrival = (rows["day"] + np.timedelta64(1, "D")).map(played.groupby("day")["first"].min())
+    cases = {
+        f"are cut off when the episode ends after {episode_length} steps: what they still need counts as "
+        "lost, and later arrivals are left out. To play every stay to its end, set "
+        f"environment.max_episode_length to {int(rows['departure'].max())}": is_cut,
+        "are left out, because they never have their station for a whole time slot. If a station has several "
+        "plugs, give each its own station_id": ~is_cut & ~rows.index.isin(played.index),
+        "stay until the next day's first arrival. Each day's arrivals are a separate episode, so they do not "
+        "compete with that day's for power": rows["last"] > day_length + next_arrival,
+    }
+    return [
+        f"{mask.sum():,} of {len(rows):,} sessions, with {demand[mask].sum() / demand.sum():.1%} of the "
+        f"demand, {fate}."
+        for fate, mask in cases.items()
+        if demand[mask].sum() > _NOTABLE_SHARE * demand.sum()
+    ]
 
 
 def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
@@ -175,18 +240,17 @@ def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: lis
         )
 
 
-def _requested_amounts(trace: Trace, column: str, capacity: float, stays: pd.Series) -> np.ndarray:
+def _requested_amounts(trace: Trace, column: str, capacity: float, days: pd.Series) -> np.ndarray:
     """Return a column in unit-hours, refusing amounts that the whole site could not serve."""
     requested = trace.numbers(column)
-    days = np.maximum(stays.dt.total_seconds() / 86_400.0, 1.0)
     rule = f"must be in unit-hours (such as kWh) and within the site's daily capacity of {24.0 * capacity:g}"
-    trace.refuse(requested > 24.0 * capacity * days, column, rule)
+    trace.refuse(requested > 24.0 * capacity * np.maximum(days, 1.0), column, rule)
     return requested
 
 
-def _check_timezone(timezone: str | None) -> None:
+def _named_zone(timezone: str) -> tzinfo:
     try:
-        ZoneInfo(timezone or "UTC")
+        return ZoneInfo(timezone)
     except (ZoneInfoNotFoundError, ValueError, OSError) as error:
         raise ConfigurationError(
             "environment.dynamics.sessions.timezone: must be an installed IANA time zone, such as "
@@ -206,44 +270,3 @@ def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:
     taken = rows["last"].groupby(station).cummax().groupby(station).shift(fill_value=0)  # up to that slot
     rows["first"] = np.maximum(np.ceil(rows["arrival"]).astype(int), taken)
     return rows[rows["first"] < rows["last"]]
-
-
-def read_prices(
-    config: SessionsConfig, midnights: pd.DatetimeIndex, episode_length: int
-) -> tuple[np.ndarray, np.ndarray]:
-    """Read the price file, and return the prices and price forecasts together with the forecasts' lead times.
-
-    The first array is (D, T, 1 + F), for D days of T time slots. For each slot, it holds the latest price
-    known at the start of the slot, followed by F forecasts. The second array (F,) says how many minutes ahead
-    each forecast looks, in ascending order.
-
-    Raises:
-        TraceError: a column is missing, a cell is malformed, a forecast or price is negative, times are out
-            of order, or a slot has no price.
-    """
-    if config.price is None:
-        return np.zeros((len(midnights), episode_length, 1)), np.zeros(0)
-    prices, leads = read_cached([config.price], _read_price_file, config.price, config.timezone)
-    times = prices.index.to_series()
-    slot = pd.Timedelta(minutes=config.slot_minutes)
-    begins = midnights.repeat(episode_length) + np.tile(np.arange(episode_length), len(midnights)) * slot
-    interval = times.diff().min() if len(times) > 1 else slot
-    newest = prices.reindex(begins, method="ffill", tolerance=interval - pd.Timedelta(1, "us"))
-    if newest["price"].isna().any():
-        raise TraceError(
-            f"{config.price}: there is no price for {begins[newest['price'].isna()][0].isoformat()}. Prices "
-            "must cover every slot of every simulated day"
-        )
-    return newest.to_numpy().reshape(len(midnights), episode_length, -1), np.array(leads, float)
-
-
-def _read_price_file(path: str, timezone: str | None) -> tuple[pd.DataFrame, list[int]]:
-    """Return the prices and forecasts by time, and the forecasts' lead times in minutes."""
-    trace = Trace(path, ("time", "price"))
-    leads = sorted(int(match[1]) for name in trace.columns if (match := _FORECAST.fullmatch(name)))
-    columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
-    if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
-        trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
-    times = trace.times("time", timezone)
-    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be later than the time in the previous line")
-    return pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times)), leads

@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from typing import Any
 
 import numpy as np
 
@@ -19,13 +20,18 @@ from camac_dra.environment.dynamics import Offer, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
-from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
+from camac_dra.environment.scenarios.smart_grid.prices import SECTION, slot_prices
+from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions, read_whole_stays
+from camac_dra.tables.prices.time_zones import seconds_of, wall_clock
 from camac_dra.tables.trace_cache import read_cached
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig
 
 _UNIT_HOURS = 4.0  # scales features in hours to order one
+_MAX_UNPROFITABLE_SHARE = 0.2  # of the occupied slots; more suggests prices in another unit
 _TIE_TOLERANCE = 1e-9  # tolerance for ties between gains; the earlier step wins
 
 
@@ -103,6 +109,21 @@ class SessionsDynamics(Queues):
 
     Settings = SessionsConfig
 
+    @classmethod
+    def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
+        """Return the stations, and an episode length that holds overnight stays, unless they are set."""
+        problem = problems[0]
+        sizes: dict[str, Any] = {}
+        if problem.dynamics.sessions is None:  # a subclass, with its own options
+            return sizes
+        if not {"agent_names", "num_agents"} & problem.model_fields_set:
+            stations = sorted({name for one in problems for name in read_whole_stays(one).stations})
+            sizes |= {"agent_names": stations, "num_agents": len(stations)}
+        if "max_episode_length" not in problem.model_fields_set:
+            last = max(int(read_whole_stays(one).last.max()) for one in problems)
+            sizes["max_episode_length"] = max(problem.max_episode_length, last)
+        return sizes
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the session and price files.
 
@@ -113,7 +134,7 @@ class SessionsDynamics(Queues):
         super().__init__(problem, constraints, num_envs)
         config = self.settings
         self.table = table = read_cached(
-            [config.sessions],
+            [config.sessions, config.price],
             read_sessions,
             config,
             problem.capacities,
@@ -125,7 +146,8 @@ class SessionsDynamics(Queues):
                 f"environment.num_agents: must be {len(table.stations)}, the number of stations in "
                 f"{config.sessions}, got {self.num_agents}. Set agent_names to select a subset of stations"
             )
-        prices, leads = read_cached([config.price], read_prices, config, table.midnights, self.episode_length)
+        occupied = table.sum_by_slot(np.ones(len(table.agent)), self.episode_length) > 0.0  # (D, H)
+        prices, leads = read_cached([config.price], slot_prices, config, table.midnights, occupied)
         # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
         self._prices = config.price_base + config.price_scale * np.concatenate(
             [prices, prices[:, -1:]], axis=1
@@ -144,6 +166,40 @@ class SessionsDynamics(Queues):
         self.full_rate = np.minimum(constraints.agent_limit, capacity)  # (N, R)
         self.num_features = 7 + len(leads) + (0 if config.plan is None else 3)
         self.days = self.price_days = np.zeros(num_envs, np.int64)  # (B,)
+        if config.tariff:
+            self._follow_clock_changes()
+        if not config.sessions.startswith(BUILTIN):
+            self._warn_of_distortions(occupied)
+
+    def _follow_clock_changes(self) -> None:
+        """Correct the prices of the days on which the time since midnight differs from the time of day."""
+        midnights = self.table.midnights
+        slot_seconds = 60.0 * self.settings.slot_minutes
+        steps = np.add.outer(np.arange(self.episode_length + 1), self._price_offsets)  # (H + 1, 1 + F)
+        utc = seconds_of(midnights.tz_convert(None))
+        offsets = seconds_of(midnights.tz_localize(None).normalize()) - utc  # (D,)
+        ends = utc + steps.max() * slot_seconds
+        for day in np.flatnonzero(np.rint(wall_clock(ends, midnights.tz) - ends - offsets)):
+            times = utc[day] + steps.ravel() * slot_seconds
+            shift = np.rint(wall_clock(times, midnights.tz) - times - offsets[day]) / slot_seconds
+            self._prices[day] += self.tariff(steps + shift.reshape(steps.shape)) - self.tariff(steps)
+
+    def _warn_of_distortions(self, occupied: np.ndarray) -> None:
+        """Warn of sessions that are not played in full, and of prices at which serving does not pay."""
+        for note in self.table.notes:
+            warn_once(f"{self.settings.sessions}: {note}")
+        prices = (self._prices[:, :-1, 0] + self.tariff(np.arange(self.episode_length)))[occupied]
+        value = self.problem.mean_weight * (1.0 + self.problem.loss_cost)
+        if (share := np.mean(prices > value)) > _MAX_UNPROFITABLE_SHARE:
+            warn_once(
+                f"{SECTION}.price_scale: {share:.0%} of the prices exceed {value:g}, the value of a served "
+                "unit, so the reward favours leaving cars uncharged. Set it to 0.001 for prices per MWh or "
+                "0.01 for cents, or raise environment.loss_cost"
+            )
+
+    def cut_off_share(self, world: World) -> np.ndarray:
+        """Return the share (B,) of each day's demand that falls after the end of its episode."""
+        return self.table.cut_off[self.days]
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start new episodes by choosing a recorded day to replay in each environment.
