@@ -237,8 +237,8 @@ class VectorEnvironment:
 
         The result's ``info`` holds these arrays, which belong to the environment and must not be modified:
 
-        - `requests` (after any agreement), `grants`, `served`, `pending`, `backlog` and `lost`: (B, N, R), in
-          resource units.
+        - `requests` (after any agreement), `grants`, `demanded` (new demand), `served`, `pending`, `backlog`
+          and `lost`: (B, N, R), in resource units.
         - `values`: (B, N), each agent's value before credit assignment.
         - `capacity`, `load` and `overload`: (B, K, R). The B axis may have length 1.
         - `price`: (B, N, R). The B and N axes may have length 1.
@@ -289,7 +289,10 @@ class VectorEnvironment:
             else:
                 parts = [row[f"objective_{name}"] for name in OBJECTIVES]
                 row["earned"] = float(self.preferences[env_index] @ parts)
-        for name, column in self.dynamics.figures(self.state.world).items():
+        columns = self.dynamics.figures(self.state.world)
+        if (cut_off := self.dynamics.cut_off_share(self.state.world)) is not None:
+            columns = {**columns, "cut_off": cut_off}
+        for name, column in columns.items():
             for row, value in zip(rows, column, strict=True):
                 row[name] = float(value)
         return rows
