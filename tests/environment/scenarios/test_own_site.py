@@ -19,6 +19,7 @@ from camac_dra.models.heuristics import make_heuristic
 from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError
 from tests.tables.test_workbook import a_workbook
 
@@ -30,6 +31,7 @@ SESSIONS = "environment.dynamics.sessions"
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
+    warn_once.cache_clear()
 
 
 def recipe(root: Path, language: str) -> str:
