@@ -22,6 +22,7 @@ from camac_dra.models.forecasting.arrivals import ERROR_GROWTH, arrival_moments
 from camac_dra.models.forecasting.hedging import BUSIEST, DEMAND_SCENARIOS, PRICE_SCENARIOS, hedged_amount
 from camac_dra.models.forecasting.pool import RESERVE, add_interval_demand, forecast_hours, work_to_run_now
 from camac_dra.models.forecasting.prices import PriceForecast
+from camac_dra.models.forecasting.ties import QUIET_SHARE, tie_margin
 from camac_dra.utils.compilation import compiled, dense
 from camac_dra.utils.errors import ModelError
 from camac_dra.utils.vectors import are_equal, clip
@@ -32,6 +33,7 @@ _SLACK_LEVELS = 15  # the lower premiums, for work that can still wait
 _VALUE_RANKS = np.linspace(0.0, 1.0, len(PRICES) - _SLACK_LEVELS)  # of the higher premiums, for due work
 _ROUNDED_DOWN = 1.0 - 2e-7  # with whole units, an upward error of float32 would request one more
 _SCENARIOS = len(DEMAND_SCENARIOS)
+_EXPECTED = int(np.abs(DEMAND_SCENARIOS).argmin())
 
 
 class _Outlook(NamedTuple):
@@ -49,6 +51,7 @@ class _Plan(NamedTuple):
     demand: np.ndarray  # (S, T, T) the coming deferrable work by interval
     free: np.ndarray  # (S, T) the capacity for it
     at_risk: float  # the work that must run now to keep its deadline
+    reach: int  # the periods within the longest deadline
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
@@ -75,7 +78,8 @@ def make_bids(view: ForecastView, prices: PriceForecast, announcements: np.ndarr
             dense(part[env, :, resource]) for part in parts
         )
         costs = _expected_costs(scalars, change, error, spread[0, 0], horizon.middles)
-        amounts = _pool_amounts(scalars, pool_due, costs, _Outlook(heard, hours, horizon.edges))
+        published = dense(view.series.published[env, resource])
+        amounts = _pool_amounts(scalars, pool_due, costs, published, _Outlook(heard, hours, horizon.edges))
         bids[env, ..., resource] = _bid_by_urgency(scalars, due, pool_due, amounts, periods)
     return bids
 
@@ -108,7 +112,7 @@ def _periods_by_premium(count: int) -> np.ndarray:
 
 @compiled
 def _pool_amounts(
-    scalars: np.ndarray, pool_due: np.ndarray, costs: np.ndarray, outlook: _Outlook
+    scalars: np.ndarray, pool_due: np.ndarray, costs: np.ndarray, published: np.ndarray, outlook: _Outlook
 ) -> np.ndarray:
     """Return the work (n,) that each agent's pool should run now, by that agent's ``costs`` (n, 2, T)."""
     amounts = np.empty(len(scalars))
@@ -127,7 +131,9 @@ def _pool_amounts(
         for member in range(agent, len(scalars)):
             if unplanned[member] == pool:
                 is_repeated = previous >= 0 and are_equal(costs[member].ravel(), costs[previous].ravel())
-                amounts[member] = amounts[previous] if is_repeated else _amount_at(costs[member], plan)
+                amounts[member] = (
+                    amounts[previous] if is_repeated else _amount_at(costs[member], published, plan)
+                )
                 unplanned[member] = np.nan
                 previous = member
     return amounts
@@ -179,17 +185,32 @@ def _prepare_plan(scalars: np.ndarray, due: np.ndarray, headroom: np.ndarray, ou
         end += 1
     dependable = _free_capacity(scalars, headroom, outlook, RESERVE)[BUSIEST]
     at_risk = work_to_run_now(due, demand[BUSIEST], dependable[:end])
-    return _Plan(due, demand, _free_capacity(scalars, headroom, outlook, 0.0), at_risk)
+    return _Plan(due, demand, _free_capacity(scalars, headroom, outlook, 0.0), at_risk, end)
 
 
 @compiled
-def _amount_at(costs: np.ndarray, plan: _Plan) -> float:
+def _amount_at(costs: np.ndarray, published: np.ndarray, plan: _Plan) -> float:
     """Return the work that a pool should run now, given one agent's expected ``costs`` (2, T)."""
+    margin = tie_margin(costs[0], published, plan.reach)
     cost = np.empty(plan.free.shape)
     for scenario in range(_SCENARIOS):
         for period in range(costs.shape[1]):
-            cost[scenario, period] = costs[0, period] + PRICE_SCENARIOS[scenario] * costs[1, period]
-    return max(hedged_amount(plan.due, plan.demand, plan.free, cost), plan.at_risk)
+            cost[scenario, period] = costs[0, period] - margin + PRICE_SCENARIOS[scenario] * costs[1, period]
+    amount = max(hedged_amount(plan.due, plan.demand, plan.free, cost), plan.at_risk)
+    return max(amount, _quiet_amount(costs[0], margin, plan)) if margin > 0.0 else amount
+
+
+@compiled
+def _quiet_amount(cost: np.ndarray, margin: float, plan: _Plan) -> float:
+    """Return the work that periods cheaper by over ``margin`` cannot take, even if little else arrives."""
+    periods = len(cost)
+    usable = np.empty(periods)
+    demand = np.empty((periods, periods))
+    for end in range(periods):
+        usable[end] = plan.free[_EXPECTED, end] * (cost[end] < -margin)
+        for start in range(periods):
+            demand[end, start] = QUIET_SHARE * plan.demand[_EXPECTED, end, start]
+    return work_to_run_now(plan.due, demand, usable)
 
 
 @compiled

@@ -26,7 +26,7 @@ _DISTANCES = np.geomspace(0.02, 2.0, 6)
 _BAND_EDGES = np.concatenate([-_DISTANCES[::-1], [0.0], _DISTANCES])
 _BAND_WIDTHS = np.diff(_BAND_EDGES)
 _WEIGHTS = np.repeat(_BAND_WIDTHS, len(DEMAND_SCENARIOS))  # (K * S,)
-_MAJORITY = (0.5 + 1e-9) * _WEIGHTS.sum()  # in a tie, work runs now
+_MAJORITY = (0.5 + 1e-9) * _WEIGHTS.sum()  # if waiting gains nothing, work runs now
 
 
 @compiled

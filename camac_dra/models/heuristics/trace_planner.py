@@ -20,9 +20,11 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.timeline import Series, Timeline
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.forecasting.pool import RESERVE, forecast_hours
+from camac_dra.models.forecasting.ties import QUIET_SHARE, tie_margin
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
+from camac_dra.utils.compilation import dense
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.model import FORECAST_LEARNING_RATE
 from camac_dra.utils.time_limit import check_time_left
@@ -103,7 +105,11 @@ class TracePlanner(Heuristic):
         price, spread = self._forecast_prices(series)
         arrivals = classes.pooled(np.concatenate([state.pending[None], self._forecast_arrivals(series)]))
         due = self._service.due(state.pending, state.offer.recent)
-        served = self._solve(price, spread, arrivals, self._max_waiting(arrivals, due), state.capacity)
+        margin = self._tie_margins(price, series.published)
+        served = self._solve(price + margin, spread, arrivals, due, state.capacity)
+        if margin.any():
+            if_quiet = self._solve(price - margin, spread, self._quiet(arrivals), due, state.capacity)
+            served = np.maximum(served, if_quiet * (margin[0] > 0.0))
         wanted = split_by_slack(due, served, classes.members)
         if env.config.coupling == "leontief":  # a bundle follows its most urgent resource
             wanted = state.pending * (wanted / np.maximum(state.pending, SMALLEST)).max(axis=2, keepdims=True)
@@ -117,6 +123,23 @@ class TracePlanner(Heuristic):
         spread = np.where(spread > 0.0, spread, np.abs(change).max(axis=0) + 1e-100)
         current = np.zeros((1, *spread.shape))
         return np.concatenate([current, change / spread]).clip(-_MAX_COST, _MAX_COST), spread
+
+    def _tie_margins(self, price: np.ndarray, published: np.ndarray) -> np.ndarray:
+        """Return a surcharge on ``price`` (T, B, 1, R): the `tie_margin` in the current step, and 0 later."""
+        patience = self._classes.patience
+        reach = len(price) if patience is None else int(self._ends.searchsorted(patience.max() - 1))
+        margins = np.zeros_like(price)
+        for env, resource in np.ndindex(published.shape[:2]):
+            cost = dense(price[1:, env, 0, resource])
+            margins[0, env, 0, resource] = tie_margin(cost, dense(published[env, resource]), reach)
+        return margins
+
+    def _quiet(self, arrivals: np.ndarray) -> np.ndarray:
+        """Return ``arrivals`` (H, B, C, R) with only `QUIET_SHARE` of the future work that can wait."""
+        patience = self._classes.patience
+        quiet = arrivals.copy()
+        quiet[1:] *= QUIET_SHARE if patience is None else np.where(patience > 1, QUIET_SHARE, 1.0)[:, None]
+        return quiet
 
     def _forecast_arrivals(self, series: Series) -> np.ndarray:
         """Return the arrivals (H, B, N, R) of the coming steps."""
@@ -162,7 +185,7 @@ class TracePlanner(Heuristic):
         price: np.ndarray,
         spread: np.ndarray,
         arrivals: np.ndarray,
-        max_waiting: np.ndarray,
+        due: np.ndarray,
         capacity: np.ndarray,
     ) -> np.ndarray:
         """Solve the linear programme and return the amounts (B, C, R) to serve in the first step.
@@ -186,7 +209,7 @@ class TracePlanner(Heuristic):
         limits = np.concatenate(
             [np.add.reduceat(arrivals, self._starts) / unit, period_capacity / unit], axis=None
         )
-        upper = np.concatenate([max_served / unit, max_waiting / unit], axis=None)
+        upper = np.concatenate([max_served / unit, self._max_waiting(arrivals, due) / unit], axis=None)
         gains = np.concatenate([serving, waiting], axis=None)
         plan = self._solver.maximise(gains, self._matrix, limits, upper).x
         return unit * np.maximum(plan[: serving[0].size], 0.0).reshape(serving.shape[1:])
