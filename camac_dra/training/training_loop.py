@@ -16,7 +16,6 @@ from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.competition import Champion
-from camac_dra.training.evaluation.curve_budget import shows_validations
 from camac_dra.training.evaluation.episodes import validation_episodes
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.evaluation.tasks import task_for
@@ -342,6 +341,11 @@ class TrainingLoop:
         remark = self.task.describe_progress(self._reward, validation)
         self._display.update(counters["env_steps"], rate, self._seconds_left(), remark)
 
+    @property
+    def _shows_validations(self) -> bool:
+        """Whether validations are points of the overview curves."""
+        return self.measure is not None or self.task.curve_budget.shows_validations(self.config)
+
     def _preview(self, steps_before: int) -> dict[str, float]:
         """Run an extra evaluation for TensorBoard, and return the scalars to log.
 
@@ -353,7 +357,7 @@ class TrainingLoop:
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
         if not due or self.measure is not None:
             return {}
-        if counters.iterations and shows_validations(self.config) and self._evaluation_due():
+        if counters.iterations and self._shows_validations and self._evaluation_due():
             return {}
         generators = global_generators()
         policy = self.algorithm.joint_policy()
@@ -395,7 +399,7 @@ class TrainingLoop:
             scalars = {
                 f"evaluation/{name}": value for name, value in measures.items() if isinstance(value, float)
             }
-            if custom is not None or shows_validations(self.config):
+            if self._shows_validations:
                 scalars |= overview_scalars(measures)
             self._events.add_scalars(scalars, counters.env_steps)
         return True

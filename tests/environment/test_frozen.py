@@ -22,14 +22,7 @@ PROBLEMS: dict[str, dict[str, Any]] = {
     "default": {},
     "racks with events": {**RACKS, "dynamics": {"synthetic": EVENTS}},
     "bundles": {"num_agents": 5, "mechanism": "drf", "coupling": "leontief", "backlog_limit": None},
-    "replay": {
-        "num_agents": 3,
-        "num_resources": 1,
-        "resource_limits": {"cpu": 9.0},
-        "contention": 1.0,
-        "backlog_limit": 8.0,
-        "max_multiple": 3.0,
-    },
+    "replay": {"num_agents": 3, "num_resources": 1, "resource_limits": {"cpu": 9.0}},
 }
 
 

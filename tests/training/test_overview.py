@@ -9,7 +9,6 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.curve_budget import preview_episodes
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
@@ -58,7 +57,7 @@ def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch
 def test_every_shipped_configuration_has_previews(root: Path) -> None:
     files = sorted((root / "rllib_configs").glob("*.yaml"))
     assert len(files) > 20
-    assert [file.name for file in files if not preview_episodes(build_config(file))] == []
+    assert [file.name for file in files if not preview_due(build_config(file), 0, 0, 0, 1)] == []
 
 
 @pytest.mark.slow

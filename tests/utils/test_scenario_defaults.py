@@ -14,6 +14,10 @@ from camac_dra.utils.config.config_loader import as_dict, build_config
 from camac_dra.utils.config.validation import settled
 
 SYNTHETIC = {"contention": 1.0, "backlog_limit": 8.0, "max_multiple": 3.0, "holding_cost": 0.003}
+SITE = {
+    "num_resources": 1,
+    "dynamics": {"kind": "sessions", "sessions": {"sessions": "builtin:ev_acn/sessions_2019.csv.gz"}},
+}
 
 
 class OwnChain(SupplyChain):
@@ -33,21 +37,27 @@ def trace(tmp_path: Path) -> dict[str, Any]:
     }
 
 
-def test_a_trace_can_use_the_whole_capacity(trace: dict[str, Any]) -> None:
-    env = VectorEnvironment(trace)
+def test_a_trace_that_overflows_the_default_queue_gets_advice_that_works(
+    trace: dict[str, Any], caplog: pytest.LogCaptureFixture
+) -> None:
+    VectorEnvironment(trace | {"backlog_limit": 8.0})
+    assert not caplog.text
+    VectorEnvironment(build_config({"environment": trace}).environment)
+    assert "set backlog_limit and max_multiple to null, and contention to 0" in caplog.text
+    env = VectorEnvironment(trace | {"backlog_limit": None, "max_multiple": None, "contention": 0.0})
     env.reset(0)
     served = [env.step(np.full((1, 10), 9)).info["served"].sum() for _ in range(3)]
     assert served == pytest.approx([100.0] * 3)
 
 
 @pytest.mark.parametrize("changed_only", [False, True])
-def test_explicit_synthetic_values_survive_saving(trace: dict[str, Any], changed_only: bool) -> None:
-    saved = as_dict(build_config({"environment": trace | SYNTHETIC}), changed_only=changed_only)
+def test_explicit_synthetic_values_survive_saving(changed_only: bool) -> None:
+    saved = as_dict(build_config({"environment": SITE | SYNTHETIC}), changed_only=changed_only)
     assert build_config(saved).environment.model_dump(include=set(SYNTHETIC)) == SYNTHETIC
 
 
-def test_a_market_keeps_its_stored_settings_without_a_warning(trace: dict[str, Any]) -> None:
-    config, ignored = settled({"environment": trace, "model": {"type": "market"}})
+def test_a_market_keeps_its_stored_settings_without_a_warning() -> None:
+    config, ignored = settled({"environment": SITE, "model": {"type": "market"}})
     assert (config.environment.max_multiple, ignored) == (3.0, {})
 
 

@@ -22,6 +22,7 @@ from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, format_some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -114,6 +115,19 @@ class ReplayDynamics(Queues):
         self._phase = _phase(demand.index, config.day_length)  # (S + 1, 2)
         self._last_start = len(demand) - self.episode_length
         self.starts = np.zeros(num_envs, np.int64)  # (B,)
+        self._warn_of_default_queue_limit()
+
+    def _warn_of_default_queue_limit(self) -> None:
+        """Warn if one step's demand overflows a queue whose limit the user has not chosen."""
+        limit = self.problem.backlog_limit
+        if limit is None or "backlog_limit" in self.problem.model_fields_set:
+            return
+        if (self._demand.max(axis=0) > limit * self.constraints.fair_share).any():
+            warn_once(
+                f"environment.backlog_limit: {self.settings.demand} has bursts beyond the default queue of "
+                f"{limit:g} fair shares, whose overflow is lost. If all work can wait and use the whole "
+                "capacity, set backlog_limit and max_multiple to null, and contention to 0"
+            )
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Choose the part of the trace that each environment replays in its new episode."""

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.baseline_cache import Result, cache_file, load, store
-from camac_dra.training.evaluation.curve_budget import curve_episodes
+from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import (
     Reference,
     evaluate,
@@ -61,7 +61,7 @@ def is_complete(result: Result) -> bool:
 
 
 def _cache_file(job: BaselineJob, config: Config) -> Path | None:
-    label = f"{job!r} on {curve_episodes(config)} episodes" if job.validation else repr(job)
+    label = f"{job!r} on {BUILT_IN_BUDGET.episodes(config)} episodes" if job.validation else repr(job)
     return cache_file(config, label) if config.training.evaluation_time_limit else None
 
 
@@ -74,5 +74,5 @@ def _compute(job: BaselineJob, config: Config) -> Result:
     check_time_left()
     heuristic = make_heuristic(job.name, config)
     if job.validation:
-        return evaluate(heuristic, config, curve_episodes(config), selection_seed(config))
+        return evaluate(heuristic, config, BUILT_IN_BUDGET.episodes(config), selection_seed(config))
     return evaluate(heuristic, config.held_out(), training.evaluation_episodes, training.evaluation_seed)

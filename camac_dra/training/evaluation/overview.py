@@ -15,13 +15,7 @@ from typing import Any
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.competition import Champion
-from camac_dra.training.evaluation.curve_budget import (
-    MIN_POINTS,
-    PREVIEWS,
-    curve_episodes,
-    preview_episodes,
-    shows_validations,
-)
+from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks import task_for
@@ -59,11 +53,12 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     is the step count of the whole run. The decision does not depend on wall-clock time, so a resumed run gets
     the same points as an uninterrupted run.
     """
-    if not preview_episodes(config):
+    budget = task_for(config, probe=False).curve_budget
+    if not budget.preview_episodes(config):
         return False
     if iteration == 0:
         return True
-    if shows_validations(config):
+    if budget.shows_validations(config):
         interval = config.training.evaluation_interval
         are_enough = isinstance(interval, int) and MIN_POINTS * interval * (after - before) <= total
         if are_enough or after >= total:
@@ -76,10 +71,10 @@ def preview(config: Config, policy: RequestPolicy, champion: Champion | None = N
 
     Return an empty dict if the time limit expires before the evaluation finishes.
     """
+    task = task_for(config)
+    episodes = task.curve_budget.episodes(config)
     with suppress(OutOfTimeError):
-        metrics, score = task_for(config).score(
-            policy, curve_episodes(config), selection_seed(config), champion
-        )
+        metrics, score = task.score(policy, episodes, selection_seed(config), champion)
         return overview_scalars({**metrics, "score": score})
     return {}
 

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
 from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.utils.errors import ConfigurationError
 
@@ -31,11 +32,13 @@ class Task(ABC):
 
     Attributes:
         config: the full configuration.
+        curve_budget: the episodes that extra points on TensorBoard's curves may cost.
         uses_champion: whether `score` needs the run's best policy so far.
         policy_jobs: the parts of `compare` that the baselines' process takes over after training.
     """
 
     config: Config
+    curve_budget: ClassVar[CurveBudget] = THIRD_PARTY_BUDGET
     uses_champion: ClassVar[bool] = False
     policy_jobs: ClassVar[Sequence[PolicyJob]] = ()
 

@@ -94,7 +94,7 @@ SUM_OVER_RESOURCES: dict[str, str | None] = {
 class EnvironmentConfig(ForeignProblem):
     """The environment: either the built-in allocation problem or a third-party one made by ``factory``.
 
-    The defaults are those of synthetic demand. Traces and scenarios
+    The defaults are those of synthetic demand. Scenarios
     [replace some of them](problem.md#defaults-by-scenario).
     """
 

@@ -14,14 +14,14 @@ from camac_dra.utils.schema.traces import KINDS, DynamicsConfig, SessionsConfig
 
 _DAY_MINUTES = 1440
 _FULL_REQUESTS: dict[str, Any] = {"contention": 0.0, "max_multiple": None}
-_RECORDED = {**_FULL_REQUESTS, "backlog_limit": None}
+_RECORDED = {**_FULL_REQUESTS, "backlog_limit": None, "holding_cost": 0.0}  # waiting is free
 _AUCTION = {"mechanism": "highest_bid", "contention": 0.0, "holding_cost": 0.0}
 
 # Contention is part of the models of edge and iot, whose requests and queues have their own limits.
+# A replayed trace only supplies the demand of the synthetic problem, whose other settings it keeps.
 _BY_KIND: dict[str, dict[str, Any]] = {
-    "replay": _RECORDED,
-    "sessions": {**_RECORDED, "holding_cost": 0.0},  # waiting is free until the deadline
-    "gpu_carbon": {**_RECORDED, "holding_cost": 0.0},
+    "sessions": _RECORDED,
+    "gpu_carbon": _RECORDED,
     "cloud": {**_FULL_REQUESTS, **_AUCTION},
     "manufacturing": {**_FULL_REQUESTS, **_AUCTION},
     "job_shop": _AUCTION,

@@ -124,7 +124,15 @@ def test_fgd_placement_matches_the_published_algorithm() -> None:
 
 
 def test_baselines_include_the_standard_schedulers() -> None:
-    assert [*heuristics_of(problem())] == ["random", "first_fit", "best_fit", "dot_product", "fgd"]
+    assert [*heuristics_of(problem())] == [
+        "random",
+        "first_fit",
+        "best_fit",
+        "dot_product",
+        "fgd",
+        "fgd_cores",
+        "fgd_levels",
+    ]
 
 
 # Worked examples --------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ from camac_dra.training.evaluation.baseline_results import (
     policy_result,
     run_baselines,
 )
+from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
 from camac_dra.training.evaluation.policy_jobs import PolicyJob, has_starting_weights
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
 class AllocationTask(Task):
     """Agents share resources in one of this package's scenarios."""
+
+    curve_budget = BUILT_IN_BUDGET
 
     def make_env(self, num_envs: int, seed: int, alike: int = 1) -> VectorEnvironment:
         """Return the environment with the configured agreement protocol and training rewards.
