@@ -53,6 +53,15 @@ def test_third_party_win_needs_a_lead_over_untrained_agents(untrained, rule, exp
     assert (verdict.outcome, verdict.rival, verdict.beaten) == expected
 
 
+@pytest.mark.parametrize(
+    ("untrained", "effect"), [(50, "has matched the rule"), (80, "is not shown to help")]
+)
+def test_tie_says_what_training_achieved(untrained, effect):
+    caption = comparison_of(100, trained=80, untrained=untrained, rule=80).caption()
+    assert f"Training {effect}: untrained agents reach {untrained}.0 %." in caption
+    assert "train longer" not in caption
+
+
 def test_negative_optimum_gives_amounts_and_ignores_a_negligible_lead():
     comparison = comparison_of(-400, trained=-500, rule=-501)
     headings, cells = comparison.cells()

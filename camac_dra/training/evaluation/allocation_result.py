@@ -107,8 +107,12 @@ class Comparison(ComparisonResult):
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         if (rival := self.simple_rule) is None:
             return None
-        control = self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
-        return self._against(rival, left_out, run).controlled_by(control)
+        return self._against(rival, left_out, run).controlled_by(self.untrained_verdict)
+
+    @property
+    def untrained_verdict(self) -> Verdict | None:
+        """The verdict against the starting weights, or None if there is no such row."""
+        return self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
 
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         first = next(iter(self.rows.values()))
@@ -324,6 +328,9 @@ def advice(comparison: Comparison) -> list[str]:
             f"There is nothing to learn here: {baseline.name} does as well as perfect foresight.",
             explanation,
         ]
+    if verdict.outcome == "tie" and not verdict.is_inconclusive and (control := comparison.untrained_verdict):
+        effect = "has matched the rule" if control.outcome == "win" else "is not shown to help"
+        return [f"Training {effect}: untrained agents reach {format_result(comparison.rows[UNTRAINED])}."]
     agreement_tip = (
         "" if row.decides == "together" else (" enable an agreement protocol (coordination.protocol),")
     )
