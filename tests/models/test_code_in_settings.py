@@ -31,6 +31,10 @@ DATA_SETTINGS = {
     *(f"environment.dynamics.replay.{name}" for name in (*TRACE, "timezone")),
     *(f"environment.dynamics.replay.evaluation.{name}" for name in TRACE),
     *(f"environment.dynamics.sessions.{name}" for name in (*DAYS, "timezone")),
+    *(
+        f"environment.dynamics.sessions.price_table.{name}"
+        for name in ("column", "timezone", "time", "forecast", "node")
+    ),
     *(f"environment.dynamics.sessions.evaluation.{name}" for name in DAYS),
     "training.name",
     "training.output_dir",

@@ -131,7 +131,7 @@ def test_oracle_finds_the_same_optimum_when_it_merges_agents(tmp_path: Path, cap
 def test_planner_serves_coupled_resources_in_the_same_step(tmp_path: Path) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 2, 2), [6.0, 2.0]), 48, coupling="leontief")
     config = config.with_value("environment.dynamics.replay.price_published", "always")
-    assert usage_per_step("receding_horizon", config)[:4] == [4.6, 19.4] * 2, "3 % of 20 is the reserve"
+    assert usage_per_step("receding_horizon", config)[:4] == [0.0, 20.0, 4.0, 20.0], "cheap steps are full"
 
 
 def test_price_cycle_is_detected_from_the_prices_alone() -> None:

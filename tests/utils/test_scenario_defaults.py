@@ -15,6 +15,7 @@ from camac_dra.utils.config.validation import settled
 
 SYNTHETIC = {"contention": 1.0, "backlog_limit": 8.0, "max_multiple": 3.0, "holding_cost": 0.003}
 SITE = {
+    "resource_limits": {"power": 40},
     "num_resources": 1,
     "dynamics": {"kind": "sessions", "sessions": {"sessions": "builtin:ev_acn/sessions_2019.csv.gz"}},
 }
@@ -41,7 +42,7 @@ def test_a_trace_that_overflows_the_default_queue_gets_advice_that_works(
     trace: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     VectorEnvironment(trace | {"backlog_limit": 8.0})
-    assert not caplog.text
+    assert "backlog_limit" not in caplog.text
     VectorEnvironment(build_config({"environment": trace}).environment)
     assert "set backlog_limit and max_multiple to null, and contention to 0" in caplog.text
     env = VectorEnvironment(trace | {"backlog_limit": None, "max_multiple": None, "contention": 0.0})

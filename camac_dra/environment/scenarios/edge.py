@@ -126,7 +126,8 @@ class BestResponse(Heuristic):
     name = "best_response"
     description = "a user moves to the server with the lowest cost of upload and congestion"
     softness = 0.2
-    toll_weight = 1.1
+    typical_distance = 1 / 3  # as a fraction of the range
+    tuned_net_value = 0.9  # of a typical task, under the settings that the constants were tuned for
     switch_rate = 0.5  # probability of a move, per unit of saving
     min_saving = 0.013  # as a fraction of a task's value
 
@@ -135,10 +136,10 @@ class BestResponse(Heuristic):
         edge = self.field(env)
         distance, _, was_used, _, own_load, load, lot, in_range = np.moveaxis(edge.features(env.state), 3, 0)
         task_value = env.config.mean_weight * (1.0 + env.config.loss_cost)
-        upload_cost = edge.settings.upload_cost * distance / task_value
-        net_value = np.maximum(1.0 - upload_cost[..., :1], 0.0)  # lost work pays for no upload
-        toll = self.toll_weight * net_value * congestion_toll(load, own_load, self.softness)
-        cost = np.where(in_range > 0.0, upload_cost + toll, np.inf)
+        upload_cost = edge.settings.upload_cost / task_value
+        net_value = max(1.0 - upload_cost * self.typical_distance, 0.0)  # lost work pays for no upload
+        toll = net_value / self.tuned_net_value * congestion_toll(load, own_load, self.softness)
+        cost = np.where(in_range > 0.0, upload_cost * distance + toll, np.inf)
         min_gain = self.min_saving + lot[..., 0] / self.switch_rate
         return env.requests_from_actions(damped_choice(-cost, was_used > 0.0, min_gain))
 

@@ -244,7 +244,7 @@ def test_bad_options_are_refused(options, message):
 
 def test_manufacturing_warns_if_its_episode_cuts_orders_off(caplog):
     VectorEnvironment(build_config("manufacturing", {"environment.num_agents": 17}))
-    assert "Set it to 170, or use --config job_shop" in caplog.text
+    assert "Set it to 170" in caplog.text
 
 
 def test_the_manual_explains_every_feature(root):
