@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Radio channels: every 15 minutes, each node of a sensor network chooses a channel and how much of its time
-# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size full is the testbed.
+# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size testbed has 50 nodes.
 
 about:
   problem: Battery-powered sensors choose radio channels on which their packets neither collide nor fade.
@@ -53,3 +53,13 @@ sizes:
       evaluation_interval: 20
       evaluation_episodes: 10
       evaluation_time_limit: 900.0  # mostly spent on finding the best schedule
+  testbed:  # the problem of `full`, with a short training that is tuned for it
+    environment: {num_agents: 50, num_resources: 16, action_size: 33}
+    training:
+      switch_cost: 0.3  # without it, nodes may settle on hopping at random
+      num_episodes: 64
+      total_envs: 8
+      fragment_length: 8
+      batch_size: 512
+      evaluation_episodes: 4
+      evaluation_time_limit: 900.0

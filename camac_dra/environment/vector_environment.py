@@ -31,6 +31,7 @@ from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
 from camac_dra.environment.rewards.objective import Objective, drawn_weights
 from camac_dra.environment.rewards.reward import Preferences, Rewarder
+from camac_dra.environment.rewards.switching import switched_shares
 from camac_dra.environment.settings import environment_section, generators
 from camac_dra.environment.state import EnvironmentState, repeated
 from camac_dra.environment.step import Step, build_state
@@ -65,6 +66,7 @@ class VectorEnvironment:
         rewarder: computes the rewards, including how much credit each agent gets for the team's result.
         whole_episodes: set it if you only play episodes to their end. They then end as soon as the scenario
             `Dynamics.is_finished`, and no steps are logged for `get_state`, which saves time and memory.
+        switch_cost: the penalty of ``training.switch_cost``, which lowers rewards but not the objective.
         schedules: those of the last finished episodes, if the scenario makes schedules.
     """
 
@@ -113,6 +115,7 @@ class VectorEnvironment:
         self.resource_ids = self.config.resource_ids
         self.endless = endless
         self.whole_episodes = False
+        self.switch_cost = 0.0
         self.schedules: tuple[Schedule, ...] = ()
         self.episode_length = _ENDLESS if endless else self.config.max_episode_length
         self.agreement = agreement
@@ -414,6 +417,11 @@ class VectorEnvironment:
         rewards, by_resource, extra = self.rewarder.rewards(
             step, step_outcome, objective, earned, self._totals
         )
+        if self.switch_cost:
+            grants = step_outcome.resolution.grants
+            penalty = self.switch_cost * switched_shares(state.last_grant, grants, self.constraints.unit)
+            rewards = rewards - penalty.sum(axis=2)
+            by_resource = None if by_resource is None else by_resource - penalty
         check_finite("reward", rewards, self.agent_ids, state, step_outcome.outcome)
         self._totals.reward += rewards.sum(axis=1)
         finished = self.whole_episodes and self.dynamics.is_finished(step_outcome.world)

@@ -85,7 +85,7 @@ class RunEnvironment(RLlibEnvironment):
     """An `RLlibEnvironment` that is configured from the full `Config` of a training run.
 
     It uses the ``environment`` section, and also two settings from other sections: the protocol by which
-    agents reach agreement, and ``training.deferral_price``.
+    agents reach agreement, ``training.deferral_price`` and ``training.switch_cost``.
     """
 
     def __init__(self, config: EnvContext) -> None:
@@ -96,6 +96,7 @@ class RunEnvironment(RLlibEnvironment):
         )
         super().__init__(problem, make_agreement(run))
         self.core.set_deferral_price(run.training.deferral_price)
+        self.core.switch_cost = run.training.switch_cost
 
     @staticmethod
     def vectorized(

@@ -39,6 +39,7 @@ class Variant:
     size: str | None = None
     episodes: int | None = None  # None: the configuration's
     settings: Mapping[str, Any] = field(default_factory=dict)
+    training_size: str | None = None  # of the problem that the policies learn on
 
 
 def parse_options(description: str, files: Mapping[str, str]) -> tuple[argparse.Namespace, dict[str, Any]]:
@@ -94,23 +95,34 @@ def run(
     """
     quiet_ray()
     results = {}
+    runs = []
+    trained: dict[str | None, list[Path]] = {}  # the checkpoints, by size
     with tempfile.TemporaryDirectory() as folder:
-        checkpoints, runs = train_seeds(scenario, options.seeds, folder, options.minutes, settings)
         for variant in (Variant("small"), *variants):
+            if (size := variant.training_size) not in trained:
+                trained[size], stats = train_seeds(
+                    scenario, options.seeds, f"{folder}/{len(trained)}", options.minutes, settings, size
+                )
+                runs += stats
             config = build_config(scenario, {**settings, **variant.settings}, variant.size)
             episodes = 2 if options.quick else variant.episodes or config.training.evaluation_episodes
             problem = config.environment
             print(f"\n{variant.name}: {problem.num_agents} agents, {problem.num_resources} resources")
-            results[variant.name] = compare_with_baselines(checkpoints, config, episodes)
+            results[variant.name] = compare_with_baselines(trained[size], config, episodes)
         if draw is not None and options.picture:
-            draw(checkpoints[0], options.picture, settings)
+            draw(trained[None][0], options.picture, settings)
     if options.json is not None:
         options.json.write_text(json.dumps({"runs": runs, "sizes": results}, indent=2) + "\n")
     return results
 
 
 def train_seeds(
-    path: str, seeds: int, folder: str, minutes: float, settings: Mapping[str, Any] | None = None
+    path: str,
+    seeds: int,
+    folder: str,
+    minutes: float,
+    settings: Mapping[str, Any] | None = None,
+    size: str | None = None,
 ) -> tuple[list[Path], list[dict[str, Any]]]:
     """Train ``seeds`` seeds in ``folder``, and return their best checkpoints and run statistics.
 
@@ -121,7 +133,7 @@ def train_seeds(
     for seed in range(seeds):
         run_settings = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
         limit = {"training.time_limit": 60.0 * minutes, "training.report": False}
-        checkpoint, stats = train(build_config(path, {**limit, **(settings or {}), **run_settings}))
+        checkpoint, stats = train(build_config(path, {**limit, **(settings or {}), **run_settings}, size))
         checkpoints.append(checkpoint)
         runs.append(stats)
         print(f"seed {seed}: {stats['status']} after {stats['seconds']:.0f} s", flush=True)

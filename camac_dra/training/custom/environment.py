@@ -13,6 +13,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.rewards.metrics import Totals
 from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.rewards.switching import switched_shares
 from camac_dra.environment.state import StepOutcome
 from camac_dra.environment.step import Step
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -36,7 +37,7 @@ class SequentialAlgorithm(ArrayAlgorithm):
         """
         length = config.environment.max_episode_length
         num_episodes = learner.sampled(config)[1] // length
-        self._credit = _TrainingCredit(env.core, config.training.deferral_price)
+        self._credit = _TrainingCredit(env.core, config.training.deferral_price, config.training.switch_cost)
         self._env = SequentialEnvironment(env, num_episodes, length, self._credit.assign)
         super().__init__(config, lambda num_envs, seed: self._env, learner)
 
@@ -61,9 +62,10 @@ class _TrainingCredit:
     Once ``step`` has changed a reward, agents learn from the rewards that ``step`` returns from then on.
     """
 
-    def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:
+    def __init__(self, core: VectorEnvironment, deferral_price: float | None, switch_cost: float) -> None:
         self._core = core
         self._deferral_price = deferral_price
+        self._switch_cost = switch_cost
         self._core_rewards: np.ndarray | None = None  # (N,) the core's rewards in its last step
         self._credited = np.zeros(core.num_agents)  # (N,) those rewards after credit assignment
         self._changed = False
@@ -102,7 +104,11 @@ class _TrainingCredit:
         if self._deferral_price is not None and not objective.defers:
             objective = objective.deferring(step.state.weights, self._deferral_price)
             earned = objective.values(step.state.price, played.resolution.grants, played.outcome)
-        self._credited = crediting.rewards(step, played, objective, earned, copy.deepcopy(totals))[0][0]
+        credited = crediting.rewards(step, played, objective, earned, copy.deepcopy(totals))[0]
+        switched = switched_shares(
+            step.state.last_grant, played.resolution.grants, self._core.constraints.unit
+        )
+        self._credited = credited[0] - self._switch_cost * switched[0].sum(axis=1)
         return result
 
 

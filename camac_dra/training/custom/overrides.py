@@ -103,6 +103,7 @@ def find_core_change(core: VectorEnvironment) -> str | None:
         "core.agreement": builtin_agreement,
         "preference": core._preferences.fixed is None,
         "deferral price": core._deferral_price is None,
+        "switch cost": not core.switch_cost,
     }
     return next((name for name, same in unchanged.items() if not same), None)
 

@@ -340,6 +340,7 @@ _ADDED_SETTINGS = (
     "training.agent_ids",
     "training.clip_reward_outliers",
     "training.rollouts_per_problem",
+    "training.switch_cost",
     "training.team_reward",
     "training.total_envs",
 )

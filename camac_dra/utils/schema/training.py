@@ -219,6 +219,13 @@ class TrainingConfig(Section):
         If.NOT_MARKET,
         If.NOT_FAIRNESS,
     )
+    switch_cost: NonNegative = setting(
+        0.0,
+        "In training rewards, add this price to a resource that an agent did not have in the previous step, "
+        "if it had another. It keeps agents that choose among resources from all moving at once.",
+        If.ALLOCATION,
+        If.NOT_MARKET,
+    )
     factored_credit: bool | None = setting(
         None,
         "Credit the action for each resource with only that resource's reward. If null, this is enabled "

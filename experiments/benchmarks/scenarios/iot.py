@@ -2,7 +2,8 @@
 
 Run it with ``python experiments/benchmarks/scenarios/iot.py``; ``--help`` lists the options. Each seed trains
 on 13 nodes and 4 channels, and its best checkpoint is also evaluated at the full size of 50 nodes and 16
-channels. ``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
+channels, beside one that trained there with ``--size testbed``.
+``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")
 sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
 
+from dataclasses import replace
 from typing import Any
 
 import matplotlib.pyplot as plt
@@ -36,7 +38,12 @@ FILES = {
 def main() -> int:
     """Train each seed, compare the policies with the baselines, and report the results."""
     options, settings = parse_options(__doc__, FILES)
-    run("iot", options, settings, full_size_variants(options, "links"), draw_channels)
+    transferred = full_size_variants(options, "links")
+    native = [
+        replace(variant, name=f"{variant.name}, trained as testbed", training_size="testbed")
+        for variant in transferred
+    ]
+    run("iot", options, settings, [*transferred, *native], draw_channels)
     return 0
 
 

@@ -49,6 +49,7 @@ class AllocationTask(Task):
             alike = training.population
         env = VectorEnvironment(config.environment, num_envs, seed, make_agreement(config), alike=alike)
         env.set_deferral_price(training.deferral_price)
+        env.switch_cost = training.switch_cost
         env.set_rewards_by_resource(bool(training.factored_credit))
         return env
 
