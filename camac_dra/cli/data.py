@@ -40,7 +40,9 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     config = config.with_value("environment", config.environment.with_defaults_of(scenario))
     settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
-    chosen = make_room_for_data(chosen, settings, trains=trains)
+    is_new_problem = trains or path is not None or any(name.startswith("environment") for name in settings)
+    kept = settings if is_new_problem else [*settings, "environment.max_episode_length"]  # as in a stored run
+    chosen = make_room_for_data(chosen, kept, trains=trains)
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
     if not scenario.data_sizes(played.environment):

@@ -41,6 +41,7 @@ def check(folder, document, **options) -> None:
         {"homes": [{"currentSubscription": None}, home("flat", ROWS)]},
         {"tomorrow": UNIX[24:], "today": UNIX[:24], "later": []},
         {"prices": ROWS, "cheapest": OTHER[:3]},
+        {"today": ROWS[:1], "tomorrow": ROWS[1:]},
         DAYS,
         [*DAYS.values()],
         [{"date": day, "hours": rows} for day, rows in DAYS.items()],
@@ -73,3 +74,8 @@ def test_one_of_several_sites_must_be_chosen(tmp_path, document):
     with pytest.raises(TraceError, match="--price_node"):
         check(tmp_path, document)
     check(tmp_path, document, node="flat")
+
+
+def test_a_second_list_for_the_same_times_gets_a_warning(tmp_path, caplog):
+    check(tmp_path, {"DE": ROWS, "FR": OTHER})
+    assert "only the first is read" in caplog.text

@@ -10,6 +10,8 @@ import pytest
 
 from camac_dra.cli.data import with_data
 from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.scenarios.cloud import Cloud
+from camac_dra.environment.scenarios.supply_chain import SupplyChain
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.held_out import audit_comparison
@@ -117,3 +119,47 @@ def test_carbon_is_held_out_only_in_another_period():
     config = build_config("gpu_carbon")
     assert audit_comparison(config).held_out
     assert audit_comparison(config.with_value(OPTIONS, {})).held_out is False
+
+
+def test_nameless_pods_match_only_as_a_whole_file():
+    def pods(path, *counts):
+        rows = [f"1000,1024,{gpus},1000,{count}" for gpus, count in enumerate(counts, 1)]
+        Path(path).write_text("\n".join(["cpu_milli,memory_mib,num_gpu,gpu_milli,count", *rows]))
+        return from_file("cloud")(path)
+
+    policy = SimpleNamespace(config=pods("training.csv", 5, 3))
+    assert audit_comparison(pods("copy.csv", 5, 3), policy).held_out is False
+    assert audit_comparison(pods("other.csv", 6, 3), policy).held_out
+
+
+class OwnCloud(Cloud):
+    """A user's subclass."""
+
+
+def test_a_subclass_is_audited_but_not_with_a_checkpoints_own_options():
+    built_in = configured("pods", "training.csv")
+    own, other = (
+        config.with_value("environment.dynamics.kind", f"{__name__}.OwnCloud")
+        for config in (built_in, configured("pods", "other.csv"))
+    )
+    results = [
+        audit_comparison(own, SimpleNamespace(config=each)).held_out for each in (built_in, own, other)
+    ]
+    assert results == [False, False, None]
+
+
+class HiddenNoise(SupplyChain):
+    def begin(self, rng, episode):
+        self.noise = rng.random(self.num_envs)
+        return super().begin(rng, episode)
+
+
+def test_random_numbers_that_a_scenario_keeps_to_itself_make_episodes_distinct():
+    settings = {f"{OPTIONS}.demand_deviation": 0, "environment.dynamics.kind": f"{__name__}.HiddenNoise"}
+    audit = audit_comparison(build_config("supply_chain", settings))
+    assert (audit.held_out, len(set(audit.instances))) == (True, 64)
+
+
+def test_a_stored_run_keeps_its_episode_length():
+    stored = build_config("cloud", {"environment.max_episode_length": 50})
+    assert with_data(stored, None, {}, trains=False).environment.max_episode_length == 50

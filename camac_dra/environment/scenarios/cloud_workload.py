@@ -74,7 +74,10 @@ class Workload:
 
 
 def read_pod_keys(path: str) -> list[Hashable]:
-    """Return a key for each pod: its requests, its name or else its creation time, and its repeat number."""
+    """Return a key for each pod: its requests, its name or else its creation time, and its repeat number.
+
+    Unrelated files have pods of the same size, so without a name or time, only a whole file matches another.
+    """
     trace = Trace(path, _POD_COLUMNS, ("name", "creation_time", "count"))
     columns = [trace.numbers(name).tolist() for name in _POD_COLUMNS]
     if "name" in trace.columns:
@@ -83,7 +86,8 @@ def read_pod_keys(path: str) -> list[Hashable]:
         columns.append(list(trace.text("creation_time", optional=True)))
     rows = list(zip(*columns, strict=True))
     counts = Counter(rows[index] for index in _repeat_by_count(trace, np.arange(len(rows))))
-    return [(row, repeat) for row, count in counts.items() for repeat in range(count)]
+    whole_file = hash(frozenset(counts.items())) if len(columns) == len(_POD_COLUMNS) else None
+    return [(whole_file, row, repeat) for row, count in counts.items() for repeat in range(count)]
 
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:

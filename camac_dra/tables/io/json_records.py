@@ -7,22 +7,27 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from camac_dra.tables.cells.timestamps import is_timestamp_text
+from camac_dra.utils.config.validation import warn_once
 
 Record = Mapping[str, Any]
 _UNIX_TIME = r"[12]\d{9}(\d{3})?(\.\d+)?"  # in seconds or milliseconds
 _DATE = r"^\d{4}-\d\d-\d\d|[+-]\d\d:?\d\d$"  # and the UTC offset, which changes with the date
 
 
+class _LoneRecord(list[Record]):
+    """An object outside any list, such as the current price, which is no part of a series beside it."""
+
+
 def find_records(node: Any, *, merge: bool) -> Sequence[Record]:
     """Return the longest list of records. An object with a time is a record itself, unless it holds others.
 
-    With ``merge``, a series may be spread over several lists, such as one for each day or region.
+    With ``merge``, a series may be spread over several lists, such as one for each day.
     """
     if isinstance(node, Mapping):
         lists = _lists_in(node, merge=merge)
         found = _joined(lists) if merge else max(lists, key=len, default=[])
         is_record = not found and any(map(_is_timestamp, node.values())) and not node.get("error")
-        return [node] if is_record else found
+        return _LoneRecord([node]) if is_record else found
     if not (isinstance(node, list) and node):
         return []
     if merge and all(isinstance(part, list) for part in node):
@@ -52,7 +57,8 @@ def _lists_in(node: Record, *, merge: bool) -> list[Sequence[Record]]:
 def _joined(lists: Sequence[Sequence[Record]]) -> Sequence[Record]:
     """Return the longest list, together with those that have the same fields at other times."""
     longest = max(lists, key=len, default=[])
-    alike = [rows for rows in lists if len(rows) > 1 and rows[0].keys() == longest[0].keys()]
+    series = [rows for rows in lists if rows and not isinstance(rows, _LoneRecord)]
+    alike = [rows for rows in series if rows[0].keys() == longest[0].keys()]
     if len(alike) < 2 or not (fields := _time_fields(longest[0])):
         return longest
 
@@ -66,6 +72,11 @@ def _joined(lists: Sequence[Sequence[Record]]) -> Sequence[Record]:
         if rows is longest or seen.isdisjoint(times(rows, field)):
             joined += rows
             seen |= times(rows, field)
+        elif len(rows) == len(longest) and rows != longest:
+            warn_once(
+                "The JSON document has several lists for the same times, and only the first is read. To read "
+                "another one, save or request it alone"
+            )
     return joined
 
 

@@ -21,8 +21,10 @@ from camac_dra.environment.dynamics_api import Dynamics, Records, dynamics_class
 from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.environment.settings import generators
 from camac_dra.training.evaluation.episodes import batch_seed
+from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.traces import KINDS
 from camac_dra.utils.shipping import data_digests
 
 
@@ -87,15 +89,22 @@ def training_config(policy: object) -> Config | None:
 def audit_comparison(config: Config, policy: object = None, run: str | None = None) -> DataAudit:
     """Audit the test episodes of ``config``, against the training data of ``policy`` or else its own."""
     episodes = config.training.evaluation_episodes, config.training.evaluation_seed
-    return audit_episodes(config.environment.held_out(), *episodes, training_config(policy) or config, run)
+    training = training_config(policy) or config
+    return audit_episodes(config.environment.held_out(), *episodes, training, run, config.environment)
 
 
 def audit_episodes(
-    problem: EnvironmentConfig, num_episodes: int, seed: int, training: Config | None, run: str | None = None
+    problem: EnvironmentConfig,
+    num_episodes: int,
+    seed: int,
+    training: Config | None,
+    run: str | None = None,
+    trusted: EnvironmentConfig | None = None,
 ) -> DataAudit:
     """Audit the episodes that `evaluate` plays with the same arguments, without running a policy.
 
-    ``run`` is the folder of the ``training``, whose digests show whether a file has changed since.
+    ``run`` is the folder of the ``training``, whose digests show whether a file has changed since. A user's
+    scenario is built from the ``training`` only if ``trusted``, or else ``problem``, names the same code.
     """
     fingerprints, batches = _survey(problem, num_episodes, seed)
     played = [key for records in batches for key in _played_keys(records)]
@@ -105,15 +114,24 @@ def audit_episodes(
         num_unplayed=sum(len(records.keys) for records in batches) - len(played),
         instances=tuple(np.unique(fingerprints, return_inverse=True)[1].tolist()),
     )
-    # Another scenario shares no data with this one, and its code may be untrusted.
-    if training is None or training.environment.dynamics.kind != problem.dynamics.kind:
+    if training is None:
         return audit
+    if not _code_names(training.environment) <= _code_names(trusted or problem):
+        return replace(audit, num_trained_on=None if batches else 0)
     try:
         if batches:
             return replace(audit, num_trained_on=_count_trained_on(played, training, run))
         return replace(audit, num_trained_on=len(fingerprints) * _is_same_instance(problem, training))
     except CamacError:
         return replace(audit, num_trained_on=None)
+
+
+def _code_names(problem: EnvironmentConfig) -> set[str]:
+    """Return the texts through which building the scenario may import code; none for a built-in one."""
+    dynamics = problem.dynamics
+    if dynamics.kind in KINDS:
+        return set()
+    return {dynamics.kind, *iter_strings({**dynamics.options, "evaluation": None})}
 
 
 def _survey(problem: EnvironmentConfig, num_episodes: int, seed: int) -> tuple[list[str], list[Records]]:
@@ -165,11 +183,15 @@ def _fingerprints(dynamics: Dynamics, seed: int) -> list[str]:
     rng = generators(seed)["exogenous"]
     weights = drawn_weights(dynamics.problem, rng, dynamics.num_envs)
     hashes = [hashlib.sha256(row.tobytes()) for row in weights]
+    unused_rng = rng.bit_generator.state
     _update(hashes, dynamics.begin(rng, 0))
     for time in range(dynamics.episode_length):
         _update(hashes, dynamics.draw(rng, time))
         if len({each.digest() for each in hashes}) == len(hashes):
             break
+    is_opaque = dynamics.problem.dynamics.kind not in KINDS and dynamics.data_records() is None
+    if is_opaque and rng.bit_generator.state != unused_rng:  # its random numbers may be stored anywhere
+        _update(hashes, rng.random(len(hashes)))
     return [each.hexdigest() for each in hashes]
 
 
