@@ -30,6 +30,11 @@ def test_proportional_requests_fill_the_capacity():
     assert requests_of("proportional", [4, 2, 2, 0]) == pytest.approx([4, 2, 2, 0])
 
 
+def test_proportional_stays_within_an_agents_own_group():
+    requests = requests_of("proportional", [40, 20, 5, 0], constraints={"num_groups": 4})
+    assert requests == pytest.approx([10, 10, 5, 0])
+
+
 def test_proportional_knows_only_what_neighbours_have_sent():
     on_a_ring = requests_of("proportional", [20, 20, 100, 20], topology="ring")
     assert on_a_ring == pytest.approx([10, 4, 25, 4])

@@ -42,6 +42,20 @@ def check(folder, document, **options) -> None:
         {"tomorrow": UNIX[24:], "today": UNIX[:24], "later": []},
         {"prices": ROWS, "cheapest": OTHER[:3]},
         {"today": ROWS[:1], "tomorrow": ROWS[1:]},
+        {"today": ROWS[:25], "tomorrow": ROWS[24:]},
+        {"today": ROWS[:24], "tomorrow": [row | {"estimated": True} for row in ROWS[24:]]},
+        [
+            {"date": day, "updated": ROWS[index]["startsAt"], "average": 3.5, "hours": rows}
+            for index, (day, rows) in enumerate(DAYS.items())
+        ],
+        [
+            {
+                "date": day,
+                "average": 3.5,
+                "hours": [{"hour": hour, "price": row["price"]} for hour, row in enumerate(rows)],
+            }
+            for day, rows in DAYS.items()
+        ],
         DAYS,
         [*DAYS.values()],
         [{"date": day, "hours": rows} for day, rows in DAYS.items()],
@@ -78,4 +92,4 @@ def test_one_of_several_sites_must_be_chosen(tmp_path, document):
 
 def test_a_second_list_for_the_same_times_gets_a_warning(tmp_path, caplog):
     check(tmp_path, {"DE": ROWS, "FR": OTHER})
-    assert "only the first is read" in caplog.text
+    assert "only the longest or first is read" in caplog.text

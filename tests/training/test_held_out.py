@@ -163,3 +163,17 @@ def test_random_numbers_that_a_scenario_keeps_to_itself_make_episodes_distinct()
 def test_a_stored_run_keeps_its_episode_length():
     stored = build_config("cloud", {"environment.max_episode_length": 50})
     assert with_data(stored, None, {}, trains=False).environment.max_episode_length == 50
+
+
+def test_sessions_are_recognised_in_another_time_zone():
+    policy = SimpleNamespace(config=configured("sessions", "training.csv"))
+    elsewhere = policy.config.with_value("environment.dynamics.sessions.timezone", "Europe/Berlin")
+    assert audit_comparison(elsewhere, policy).num_trained_on == 20
+
+
+def test_new_sessions_extend_the_episode_and_report_shortened_stays(caplog):
+    stays = ["a,2024-03-01T10:30Z,2024-03-01T12:30Z,5", "a,2024-03-01T22:00Z,2024-03-02T07:00Z,5"]
+    Path("night.csv").write_text("\n".join([DATA["sessions"][1], *stays]))
+    config = with_data(configured("sessions", "training.csv"), "night.csv", {}, trains=False)
+    assert VectorEnvironment(config.held_out()).episode_length == 31
+    assert "1 of 2 sessions, with 50.0% of the demand, lose at least 15% of their stay" in caplog.text

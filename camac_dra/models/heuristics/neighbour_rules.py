@@ -17,7 +17,7 @@ class Proportional(Heuristic):
     """Each agent requests the share of the capacity that it has of the pending work.
 
     An agent knows what a ``partial`` observation shows: its neighbours' demand, with the configured delay and
-    loss of messages. It takes its neighbours for a sample of all other agents.
+    loss of messages. It takes its neighbours for a sample of the other agents in its tightest group.
     """
 
     name = "proportional"
@@ -28,6 +28,9 @@ class Proportional(Heuristic):
         """Forget the neighbours' messages."""
         super().begin(env)
         problem = env.config
+        constraints = env.constraints
+        tightest = constraints.groups.min_over_groups(constraints.capacity[None])
+        self._group_size = np.clip(tightest / constraints.fair_share, 1.0, env.num_agents)  # (1, N, R)
         self._topology_version = env.topology.version
         self._demand = NeighbourDemand(
             env.topology,
@@ -53,7 +56,7 @@ class Proportional(Heuristic):
         observed = higher * self.priority_ratio + equal + lower / self.priority_ratio
         degrees = env.topology.degrees[:, None]
         per_other = np.where(degrees > 0, observed / np.maximum(degrees, 1), own)
-        mean = (own + (env.num_agents - 1) * per_other) / env.num_agents
+        mean = (own + (self._group_size - 1.0) * per_other) / self._group_size
         equal_share = env.constraints.groups.equal_share(env.state.capacity)
         relative_demand = own / np.maximum(mean, SMALLEST)
         return np.where(own > 0.0, equal_share, 0.0) * relative_demand  # a capacity may be infinite

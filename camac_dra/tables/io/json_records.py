@@ -58,7 +58,7 @@ def _joined(lists: Sequence[Sequence[Record]]) -> Sequence[Record]:
     """Return the longest list, together with those that have the same fields at other times."""
     longest = max(lists, key=len, default=[])
     series = [rows for rows in lists if rows and not isinstance(rows, _LoneRecord)]
-    alike = [rows for rows in series if rows[0].keys() == longest[0].keys()]
+    alike = [rows for rows in series if _are_alike(rows[0], longest[0])]
     if len(alike) < 2 or not (fields := _time_fields(longest[0])):
         return longest
 
@@ -69,15 +69,21 @@ def _joined(lists: Sequence[Sequence[Record]]) -> Sequence[Record]:
     seen = times(longest, field)
     joined = list[Record]()
     for rows in alike:
-        if rows is longest or seen.isdisjoint(times(rows, field)):
-            joined += rows
-            seen |= times(rows, field)
-        elif len(rows) == len(longest) and rows != longest:
+        new = [row for row in rows if rows is longest or seen.isdisjoint(times([row], field))]
+        if new and len(new) >= len(rows) - 1:  # consecutive days may share a midnight
+            joined += new
+            seen |= times(new, field)
+        elif 2 * len(rows) >= len(longest) and rows != longest:
             warn_once(
-                "The JSON document has several lists for the same times, and only the first is read. To read "
-                "another one, save or request it alone"
+                "The JSON document has several lists for the same times, and only the longest or first is "
+                "read. To read another one, save or request it alone"
             )
     return joined
+
+
+def _are_alike(first: Record, second: Record) -> bool:
+    """Return whether one record has all the fields of the other."""
+    return first.keys() <= second.keys() or second.keys() <= first.keys()
 
 
 def _ungrouped(rows: Sequence[Record]) -> Sequence[Record]:
@@ -87,7 +93,8 @@ def _ungrouped(rows: Sequence[Record]) -> Sequence[Record]:
     if len(largest) < 2:
         return rows
     is_series = bool(_time_fields(largest[0]))
-    if any(map(_has_number, rows)) and not (is_series and _are_groups(rows)):
+    has_times = is_series or "hour" in map(str.lower, largest[0])
+    if any(map(_has_number, rows)) and not (has_times and _are_groups(rows)):
         return rows  # the lists are details of priced rows, such as each hour's mix of fuels
     records = list[Record]()
     for row, group in zip(rows, members, strict=True):
@@ -102,9 +109,9 @@ def _ungrouped(rows: Sequence[Record]) -> Sequence[Record]:
 
 def _are_groups(rows: Sequence[Record]) -> bool:
     """Return whether rows stand for sites or whole days, and not for different times of day."""
-    fields = _time_fields(rows[0])
-    times = {tuple(re.sub(_DATE, "", str(flattened(row).get(name))) for name in fields) for row in rows}
-    return len(times) == 1
+    columns = [{str(flattened(row).get(name)) for row in rows} for name in _time_fields(rows[0])]
+    daily = [values for values in columns if len({re.sub(_DATE, "", value) for value in values}) == 1]
+    return len(daily) == len(columns) or any(len(values) == len(rows) for values in daily)
 
 
 def _is_timestamp(value: Any) -> bool:

@@ -61,8 +61,11 @@ def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: 
         config = _hold_out_last_days(config)
     for setting, rule in config.contradictions():
         raise ConfigurationError(f"{setting}: {rule}")
-    num_days = len(read_whole_stays(config.environment.held_out()).midnights)
-    return _with_values(config, {"training.evaluation_episodes": num_days}, fixed)
+    table = read_whole_stays(config.environment.held_out())
+    sizes = {"training.evaluation_episodes": len(table.midnights)}
+    if not trains and (last := int(table.last.max())) > config.environment.max_episode_length:
+        sizes["environment.max_episode_length"] = last
+    return _with_values(config, sizes, fixed)
 
 
 def _with_values(config: Config, values: dict[str, Any], fixed: Collection[str] = ()) -> Config:

@@ -29,6 +29,7 @@ from camac_dra.utils.schema.traces import SessionsConfig
 
 _MAX_DAYS = 2  # of an episode whose length the data set
 _NOTABLE_SHARE = 0.001  # of the demand
+_NOTABLE_ROUNDING = 0.15  # of a stay
 _RECENT = np.timedelta64(14, "D")
 _MIN_SESSIONS = 30  # minimum number of recent sessions for an estimate
 _STAY_QUANTILE = 0.3  # the quantile that 7 of 10 sessions reach
@@ -188,10 +189,14 @@ def _share_after(rows: pd.DataFrame, slot: int) -> pd.Series:
 def _describe_omissions(
     rows: pd.DataFrame, played: pd.DataFrame, demand: pd.Series, episode_length: int, day_length: int
 ) -> list[str]:
-    """Describe the sessions that are cut off, left out, or played apart from those that they overlap."""
+    """Describe the sessions that are shortened, left out, or played apart from those that they overlap."""
     is_cut = _share_after(rows, episode_length) > 0.0
     next_arrival = (rows["day"] + np.timedelta64(1, "D")).map(played.groupby("day")["first"].min())
+    whole_slots = np.floor(rows["departure"]) - np.ceil(rows["arrival"])
+    is_shortened = whole_slots.between(1, (1.0 - _NOTABLE_ROUNDING) * (rows["departure"] - rows["arrival"]))
     cases = {
+        f"lose at least {_NOTABLE_ROUNDING:.0%} of their stay, because only whole time slots count. Lower "
+        "environment.dynamics.sessions.slot_minutes": is_shortened,
         f"are cut off when the episode ends after {episode_length} steps: what they still need counts as "
         "lost, and later arrivals are left out. To play every stay to its end, set "
         f"environment.max_episode_length to {int(rows['departure'].max())}": is_cut,

@@ -226,11 +226,12 @@ class SessionsDynamics(Queues):
         return super().begin(rng, episode)
 
     def data_records(self) -> Records:
-        """Return the sessions, each identified by its station, its day and its arrival in seconds."""
+        """Return the sessions, each identified by its station and its arrival in Unix time."""
         table = self.table
         stations = np.array(table.stations)[table.agent].tolist()
-        seconds = np.round(3600.0 * self.slot_hours * table.arrival).tolist()
-        keys = list(zip(stations, table.midnights.date[table.episode], seconds, strict=True))
+        midnights = np.array([midnight.timestamp() for midnight in table.midnights])
+        seconds = np.round(midnights[table.episode] + 3600.0 * self.slot_hours * table.arrival).tolist()
+        keys = list(zip(stations, seconds, strict=True))
         return Records("sessions", self.settings.sessions, keys, np.isin(table.episode, self.days))
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
