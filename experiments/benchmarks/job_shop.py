@@ -33,8 +33,8 @@ from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.schedules import gantt_chart, write_schedules
-from camac_dra.training.evaluation.tasks.scheduling import SchedulingTask
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import atomic_write_text
 
@@ -141,7 +141,7 @@ class Benchmark:
         if seed is None:
             policy = make_heuristic(name, config)
         elif name == "untrained":
-            policy = SchedulingTask(config).untrained(load_policy(self.train("default", seed)[0]))
+            policy = with_starting_weights(load_policy(self.train("default", seed)[0]))
         else:
             policy = load_policy(self.train(name, seed)[0])
         evaluate(policy, config, 1, 0)  # loads the compiled loops

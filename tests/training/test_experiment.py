@@ -214,8 +214,8 @@ def rewarded_by(config: Config, reward_fn: Any) -> Config:
 
 @pytest.mark.slow
 def test_reward_failure_during_training_keeps_the_last_good_checkpoint(tiny: Any) -> None:
-    config = tiny(environment__credit="team", training__checkpoint_interval=1)
-    calls = int(1.5 * 20 * config.environment.num_agents)  # within the second iteration
+    config = tiny(environment__credit="team", training__checkpoint_interval=1, training__num_episodes=8)
+    calls = int(1.5 * 20 * config.environment.num_agents)  # within the second iteration, without previews
     with (
         pytest.raises(
             ConfigurationError,
