@@ -13,7 +13,7 @@ from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures
-from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
@@ -80,7 +80,7 @@ def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
 def test_the_untrained_agents_are_those_at_step_zero(trained):
     policy = load_policy(trained[0])
     start = EventAccumulator(str(trained[0])).Reload().Scalars("0_overview/0_gap")[0]
-    untrained = task_for(policy.config).untrained(policy)
+    untrained = with_starting_weights(policy)
     assert held_out_measures(policy.config, untrained)["gap"] == pytest.approx(start.value)
 
 

@@ -29,4 +29,7 @@ def close(value: Any) -> Any:
 
 @pytest.mark.parametrize(("path", "way", "expected"), CASES)
 def test_it_gives_what_it_gave_then(path: Path, way: str, expected: Any) -> None:
-    assert WAYS[way](path) == close(expected)
+    found = WAYS[way](path)
+    if way in ("evaluated", "played") and "untrained" not in expected:
+        del found["untrained"]  # a row that the release did not have
+    assert found == close(expected)

@@ -109,7 +109,7 @@ def test_pettingzoo_environments_can_be_trained(
         result = experiment.evaluate_against_baselines([])
         run = experiment.run.path
         policy = load_policy(run)
-    assert [entry.name for entry in result.rows] == ["trained", "random"]
+    assert [entry.name for entry in result.rows] == ["trained", "random", "untrained"]
     assert all(np.isfinite(entry.returns).all() for entry in result.rows)
     assert result.rows[0].returns.shape == (3, agents)
     assert policy.team.environment_shape == row
@@ -175,7 +175,7 @@ def test_agents_with_different_spaces_and_lifetimes_learn_a_near_optimal_policy(
     )
     with Experiment.start(config) as experiment:
         experiment.train()
-        trained, drawn, truth = experiment.evaluate_against_baselines([]).rows
+        trained, drawn, truth, _ = experiment.evaluate_against_baselines([]).rows
     assert truth.returns.tolist() == [[5.0, 2.0]] * 50
     assert truth.steps.tolist() == [5] * 50
     assert trained.per_agent.mean() > 3.3  # of 3.5

@@ -239,7 +239,7 @@ def test_comparison_lists_online_learning_agents_in_a_separate_row(config: Confi
         experiment.train()
         experiment.evaluate_against_baselines([])
         saved = json.loads((experiment.run.path / "comparison.json").read_text())
-    assert [row["name"] for row in saved["rows"]] == ["trained", "learning"]
+    assert [row["name"] for row in saved["rows"]] == ["trained", "learning", "untrained"]
     assert [row["name"] for row in saved["savings"]["rows"]] == [
         "least_slack",
         "trained",

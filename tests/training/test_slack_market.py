@@ -161,7 +161,7 @@ def test_training_runs_on_generated_demand_with_several_resources(tmp_path: Path
     with Experiment.start(config) as experiment:
         experiment.train()
         rows = experiment.evaluate_against_baselines([]).to_dict()["rows"]
-    assert [row["name"] for row in rows] == ["trained", "learning"]
+    assert [row["name"] for row in rows] == ["trained", "learning", "untrained"]
     assert rows[0]["measures"]["conflict_rate"] == 0.0
 
 

@@ -60,7 +60,7 @@ def test_baselines_are_skipped_when_the_evaluation_time_limit_is_zero(
     assert "No optimum: " in table
     assert "greedy is left out: " in table
     saved = json.loads((tmp_path / "r" / "comparison.json").read_text())
-    assert [row["name"] for row in saved["rows"]] == ["trained"]
+    assert [row["name"] for row in saved["rows"]] == ["trained", "untrained"]
     assert list(saved["left_out"]) == list(HEURISTICS)
 
 

@@ -120,7 +120,15 @@ def test_trained_policy_runs_on_a_larger_city(tmp_path: Path, capsys: pytest.Cap
     assert main(["--config", "rllib_configs/edge.yaml", "--quiet", *options]) == 0
     comparison = json.loads((tmp_path / "run" / "comparison.json").read_text())
     share = {row["name"]: row["share_of_oracle"] for row in comparison["rows"]}
-    assert set(share) == {"trained", "random", "nearest", "least_loaded", "power_of_two"}
+    assert set(share) == {
+        "trained",
+        "random",
+        "nearest",
+        "least_loaded",
+        "power_of_two",
+        "best_response",
+        "untrained",
+    }
     assert share["nearest"] < share["power_of_two"] < 1.0
     assert share["nearest"] < share["least_loaded"] < 1.0
     assert comparison["optimum_gap"] < 1e-6

@@ -124,7 +124,14 @@ def test_baselines_rank_in_the_expected_order() -> None:
     rules = [rule() for rule in heuristics_of(config).values()]
     comparison = compare(rules, config, 4, 0)
     share = {name: row.share_of_oracle for name, row in comparison.rows.items()}
-    assert list(share) == ["random", "round_robin", "best_channel", "slotted_aloha", "max_weight"]
+    assert list(share) == [
+        "random",
+        "round_robin",
+        "best_channel",
+        "slotted_aloha",
+        "best_response",
+        "max_weight",
+    ]
     assert (
         max(share["best_channel"], share["slotted_aloha"]) < share["round_robin"] < share["max_weight"] < 1.0
     )
