@@ -246,7 +246,7 @@ def test_charging_heuristics_can_be_selected_by_name(
     assert main([*arguments, "--heuristics", "least_laxity,greedy"]) == 0
     rows = json.loads((tmp_path / "figures.json").read_text())["rows"]
     assert [row["name"] for row in rows] == ["trained", "untrained", "least_laxity", "greedy"]
-    assert rows[1]["measures"]["lost_share"] == pytest.approx(0.0)
+    assert rows[2]["measures"]["lost_share"] == pytest.approx(0.0)
     assert main([*arguments, "--heuristics", "market_planner"]) == 2
     assert "cannot use 'market_planner', which needs the daily cycle" in capsys.readouterr().err
 

@@ -242,6 +242,7 @@ def test_comparison_lists_online_learning_agents_in_a_separate_row(config: Confi
     assert [row["name"] for row in saved["rows"]] == ["trained", "learning", "untrained"]
     assert [row["name"] for row in saved["savings"]["rows"]] == [
         "least_slack",
+        "untrained",
         "trained",
         "learning",
         "optimum",
