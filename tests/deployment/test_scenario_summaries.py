@@ -1,4 +1,4 @@
-"""A deployment's summary counts demand as its scenario does, and not by what agents could have requested."""
+"""A deployment's summary counts demand as its scenario does, and not by the agents' maximum requests."""
 
 import numpy as np
 import pytest

@@ -81,7 +81,7 @@ def _read_table(config: SessionsConfig, zone: tzinfo | None) -> PriceTable:
 
 
 def _with_settings(message: str) -> str:
-    """Replace the options of ``init`` in a message with what this scenario offers."""
+    """Replace the options of ``init`` in a message with this scenario's settings."""
     message = re.sub(r"If one is published .*", "A forecast must be named like forecast_60min.", message)
     message = re.sub(r"(If it does, p|P)ass --decimal .*", "Write numbers as in 1234.50.", message)
     return message.replace("--price_", f"--{SECTION}.price_table.")
