@@ -17,8 +17,8 @@ import numpy as np
 from camac_dra.utils.compilation import compiled
 
 QUIET_SHARE = 0.15
-_MARGIN = 0.02  # of the largest saving within the deadline
-_MAX_SAVING = 2.0  # in spreads, so that a deep dip does not make all other prices tie
+_MARGIN = 0.04  # of the largest change in cost within the deadline: a dip to reach, or a peak to avoid
+_MAX_CHANGE = 2.0  # in spreads, so that a spike does not make all other prices tie
 
 
 @compiled
@@ -30,10 +30,10 @@ def tie_margin(cost: np.ndarray, published: np.ndarray, reach: int) -> float:
         published: (T,) NaN for the periods that have no published price.
         reach: the number of periods that the backlog can wait.
     """
-    saving = 0.0
+    change = 0.0
     for difference in cost[:reach]:
-        saving = max(saving, -difference)
-    margin = _MARGIN * min(saving, _MAX_SAVING)
+        change = max(change, abs(difference))
+    margin = _MARGIN * min(change, _MAX_CHANGE)
     for period in range(len(cost)):
         if abs(cost[period]) < margin and not np.isnan(published[period]):
             return margin
