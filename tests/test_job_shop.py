@@ -13,7 +13,7 @@ from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures
-from camac_dra.training.evaluation.policy_jobs import with_starting_weights
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders

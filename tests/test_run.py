@@ -191,7 +191,7 @@ def test_evaluate_accepts_episode_seed_heuristic_and_config_options(
     ]
     assert main(arguments) == 0
     plain = json.loads(target.read_text())
-    assert [row["name"] for row in plain["rows"]] == ["trained", "untrained", "greedy", "fair_share"]
+    assert [row["name"] for row in plain["rows"]] == ["trained", "greedy", "fair_share", "untrained"]
     assert (plain["num_episodes"], plain["seed"]) == (3, 7)
     assert main([*arguments, "--config", small, "--environment.contention", "0"]) == 0
     uncontended = json.loads(target.read_text())
@@ -245,8 +245,8 @@ def test_charging_heuristics_can_be_selected_by_name(
     arguments = ["evaluate", "--checkpoint", str(tmp_path / "run"), "--json", str(tmp_path / "figures.json")]
     assert main([*arguments, "--heuristics", "least_laxity,greedy"]) == 0
     rows = json.loads((tmp_path / "figures.json").read_text())["rows"]
-    assert [row["name"] for row in rows] == ["trained", "untrained", "least_laxity", "greedy"]
-    assert rows[2]["measures"]["lost_share"] == pytest.approx(0.0)
+    assert [row["name"] for row in rows] == ["trained", "least_laxity", "greedy", "untrained"]
+    assert rows[1]["measures"]["lost_share"] == pytest.approx(0.0)
     assert main([*arguments, "--heuristics", "market_planner"]) == 2
     assert "cannot use 'market_planner', which needs the daily cycle" in capsys.readouterr().err
 

@@ -78,7 +78,8 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     findings = BenchmarkResults.of(runs)
     findings.write(folder, current_command())
     show(findings.table())
-    print(*(fill(line, WIDTH) for line in f"{NOTES}\n{findings.answer()}".splitlines()), sep="\n")
+    for paragraph in filter(None, [*NOTES.splitlines(), *findings.caveats, findings.answer()]):
+        print(fill(paragraph, WIDTH))
     print(f"Report:      {folder / 'report.html'}\nTables:      {folder}/*.csv")
     if address:
         print_location(folder)

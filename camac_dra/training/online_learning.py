@@ -12,12 +12,12 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.factory import make_actor
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.online.forecast import ForecastLearner
 from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
 from camac_dra.training.online.slack import OnlineLearner
+from camac_dra.training.starting_weights import with_starting_weights
 
 __all__ = [
     "AgentLearner",
@@ -69,11 +69,7 @@ def untrained_policy(policy: object) -> JointPolicy | None:
     """Return forecasting agents with their starting weights, or None for a policy of another design."""
     if not isinstance(policy, JointPolicy) or not policy.forecasts:
         return None
-    assert policy.config is not None
-    assert policy.team is not None
-    return JointPolicy(
-        [make_actor(policy.config, policy.team) for _ in policy.actors], policy.team, policy.config
-    )
+    return with_starting_weights(policy)
 
 
 class LearningPolicy:

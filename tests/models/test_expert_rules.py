@@ -47,7 +47,7 @@ def test_proportional_knows_only_what_neighbours_have_sent():
         ({"action_size": 4}, [20, 10, 10, 0]),
         ({"action_size": 4, "action_type": "multi_discrete"}, [20, 10, 10, 0]),
         ({"action_type": "continuous"}, [18, 12, 8, 2]),
-        ({"price": 1.6}, [0, 0, 0, 0]),
+        ({"price": 1.9}, [0, 0, 0, 0]),
     ],
 )
 def test_nearest_level_rounds_its_share_and_avoids_high_prices(settings, expected):

@@ -30,8 +30,8 @@ from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.learners import minibatches
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.experiment import Experiment
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 import time
@@ -291,6 +292,35 @@ def test_third_party_environment_can_be_benchmarked(
     findings.write(tmp_path, "again")
     page = (tmp_path / "report.html").read_text()
     assert "signals: no optimum is known, so 100 % is the best training run." in page
+
+
+@pytest.mark.slow
+def test_report_says_that_a_scenario_is_tested_on_its_training_data(tmp_path, monkeypatch, capsys):
+    def execute_here(runs, *_):
+        for run in runs:
+            settings = {"run": {"name": run.name, "algorithm": run.algorithm}}
+            benchmark.execute_run(settings, configs={run.name: as_yaml(run.config)})
+        return {}
+
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(benchmark.tune, "report", lambda metrics: None)
+    monkeypatch.setattr(benchmark, "execute_runs", execute_here)
+    demand = "".join(f"{step},agent_0,cpu,{step + 1}\n" for step in range(4))
+    Path("demand.csv").write_text("timestamp,agent_id,resource_type,amount\n" + demand)
+    environment = {
+        "num_agents": 1,
+        "num_resources": 1,
+        "resource_limits": {"cpu": 3},
+        "max_episode_length": 4,
+        "dynamics": {"kind": "replay", "replay": {"demand": "demand.csv"}},
+    }
+    Path("mine.yaml").write_text(json.dumps({"environment": environment}))
+    grid_options = ["--scenarios", "mine.yaml,test", "--algorithms", OWN, "--seeds", "1"]
+    assert main(["benchmark", *grid_options, *as_options(TINY)]) == 0
+    (page,) = tmp_path.rglob("report.html")
+    for text in (capsys.readouterr().out, page.read_text()):
+        assert re.findall(r"(\w+): Not held out", text) == ["mine"]
+        assert "held-out" not in text
 
 
 def test_report_requires_both_a_finished_training_run_and_finished_baselines(

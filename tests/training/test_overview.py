@@ -6,9 +6,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import yaml
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.algorithms.learner import learner_class_for, total_env_steps
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
@@ -54,10 +56,16 @@ def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch
     assert [point.value for point in reference] == pytest.approx([rule.efficiency[0]] * 2)
 
 
-def test_every_shipped_configuration_has_previews(root: Path) -> None:
-    files = sorted((root / "rllib_configs").glob("*.yaml"))
-    assert len(files) > 20
-    assert [file.name for file in files if not preview_due(build_config(file), 0, 0, 0, 1)] == []
+def test_every_shipped_run_has_previews_and_enough_iterations_for_ten_points(root: Path) -> None:
+    too_short = []
+    for file in (root / "rllib_configs").glob("*.yaml"):
+        for size in (None, *yaml.safe_load(file.read_text()).get("sizes", ())):
+            config = build_config(file, {}, size)
+            assert preview_due(config, 0, 0, 0, 1), (file, size)
+            num_envs, fragment_length = learner_class_for(config).sampled(config)
+            if total_env_steps(config) < 10 * num_envs * fragment_length:
+                too_short.append(file.stem)
+    assert too_short == ["test"]  # the suite's own problem, with four iterations
 
 
 @pytest.mark.slow

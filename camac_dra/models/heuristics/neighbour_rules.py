@@ -72,7 +72,7 @@ class NearestLevel(Proportional):
     description = "takes the action nearest to a share that favours valuable work, and waits at high prices"
     priority_ratio = 3.0
     excess_penalty = 2.1  # per unit requested beyond the share, where a requested unit earns 1
-    max_price = 1.5  # as a multiple of the agent's weight
+    max_price = 1.8  # as a multiple of the agent's weight
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R). Without discrete actions, an agent requests its share itself."""

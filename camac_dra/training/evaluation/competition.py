@@ -25,9 +25,9 @@ from camac_dra.training.evaluation.foreign import (
     run_baseline,
     run_policy,
 )
-from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import UNTRAINED
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -255,7 +255,7 @@ class CompetitiveComparison(ForeignComparison):
         table = PageTable("Results against random play", *self.cells(), trained)
         by_side = ", ".join(f"{100 * share:.0f} % as {side}" for side, share in won.items())
         finding = Finding(
-            f"{title}: {self.num_episodes} test episodes per side, not seen in training",
+            f"{title}: {self.num_episodes} test episodes per side, with a seed of their own",
             [f"Trained agents win {100 * np.mean(list(won.values())):.0f} % of games against random play."],
             f"The trained agents win {by_side}.",
             [SINGLE_RUN_NOTE],

@@ -5,15 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeGuard
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.schema import Config
-
-if TYPE_CHECKING:
-    from camac_dra.models.acting import JointPolicy
 
 
 @dataclass(frozen=True)
@@ -55,31 +52,3 @@ class PolicyJob:
             results.append(play(untrained))
         best = max(results, key=lambda result: result.efficiency.mean())
         return replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION)
-
-
-def has_starting_weights(policy: object) -> TypeGuard[JointPolicy]:
-    """Return whether ``policy`` consists of trained agents whose configuration is known."""
-    from camac_dra.models.acting import JointPolicy
-
-    return isinstance(policy, JointPolicy) and policy.config is not None and policy.team is not None
-
-
-def with_starting_weights(policy: RequestPolicy) -> JointPolicy | None:
-    """Return trained agents' networks as their trainer builds them from their seed; None for a heuristic."""
-    import torch
-
-    from camac_dra.models.acting import JointPolicy
-    from camac_dra.models.factory import make_actor
-    from camac_dra.training.algorithms.learner import learner_class_for
-
-    if not has_starting_weights(policy):
-        return None
-    assert policy.config is not None
-    assert policy.team is not None
-    config = policy.config.with_value("training.num_gpus", 0.0)
-    if config.training.trainer == "rllib":
-        with torch.random.fork_rng(devices=[]):  # RLlib's learner draws from the global generator
-            torch.default_generator.manual_seed(config.training.seed)
-            return JointPolicy([make_actor(config, policy.team) for _ in policy.actors], policy.team, config)
-    learner = learner_class_for(config)(config, policy.team)
-    return JointPolicy(list(learner.policies.values()), policy.team, config)

@@ -285,12 +285,13 @@ def execute_run(
 
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
-    """Evaluate all baselines on the held-out episodes, and return a summary of their results."""
+    """Evaluate all baselines on the test episodes, and return their results with the data's caveats."""
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
-    summary = task_for(config).baselines()
+    task = task_for(config)
+    summary = task.baselines()
     tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
-    return summary
+    return {**summary, "caveats": list(task.audit().caveats(trained=True))}
 
 
 def _train(config: Config) -> dict[str, Any]:

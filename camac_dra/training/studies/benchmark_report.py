@@ -1,6 +1,6 @@
 """Benchmark results as a terminal table, CSV files and an HTML report.
 
-A run's **score** is its result on the held-out episodes, normalised to make scenarios comparable. Random
+A run's **score** is its result on the test episodes, normalised to make scenarios comparable. Random
 actions score 0. A score of 1 is defined by the first of these that applies:
 
 1. The optimum, if it is known.
@@ -66,7 +66,7 @@ POINTS = 25  # per learning curve
 MIN_THRESHOLD = -1.0  # lowest score that a performance profile shows
 MIN_RUNS = 3  # per algorithm; with fewer, differences may be due to chance
 NOTES = (
-    "Scores on held-out episodes, from 0 % (random actions) to 100 % (the optimum). Scores are interquartile "
+    "Scores on test episodes, from 0 % (random actions) to 100 % (the optimum). Scores are interquartile "
     "means over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
     "100 % is the best rule. If, in addition, no rule beats random actions, 100 % is the best run.\n"
     "The label 'all' covers the scenarios that every algorithm ran on."
@@ -82,6 +82,7 @@ class BenchmarkResults:
     scores: Rows
     profiles: Rows
     improvement: Rows
+    caveats: Sequence[str] = ()  # on the scenarios' test data
 
     @classmethod
     def of(cls, runs: Sequence[Run]) -> BenchmarkResults:
@@ -117,6 +118,7 @@ class BenchmarkResults:
             _aggregate_scores(trained, shared_scores, rng),
             _performance_profiles(shared_scores, rng),
             _improvement_probabilities(shared_scores, rng),
+            [f"{run.scenario}: {text}" for run, result in finished for text in result.get("caveats", ())],
         )
 
     def write(self, folder: Path, again: str) -> None:
@@ -127,8 +129,8 @@ class BenchmarkResults:
         Raises:
             OutputError: the folder cannot be written.
         """
-        for name, rows in vars(self).items():
-            if rows:  # a single algorithm has no pairs
+        for name in ("runs", "curves", "scores", "profiles", "improvement"):
+            if rows := getattr(self, name):  # a single algorithm has no pairs
                 FileHandler.save(pd.DataFrame(rows).convert_dtypes(), folder / f"{name}.csv")
         self._page(folder.name, again).write(folder / REPORT)
 
@@ -179,7 +181,7 @@ class BenchmarkResults:
                 f"A run of {best['better']} beats a run of {best['than']} in {chance} of 100 cases "
                 f"(95 % confidence interval: {low} to {high})."
             )
-        cautions = []
+        cautions = list(self.caveats)
         for scenario, group in scenarios.items():
             rule = self._best_rule(scenario)
             trained = max(100 * row["score"] for row in group)
@@ -205,7 +207,7 @@ class BenchmarkResults:
             caption = "Probability that a run of the first algorithm beats a run of the second; 50 % is a tie"
             table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
             sections.append(PageSection("How certain the ranking is", table=table))
-        subject = f"{title}: training runs, evaluated on held-out episodes"
+        subject = f"{title}: training runs, evaluated on test episodes"
         finding = Finding(subject, answer, lead, cautions, sections=sections)
         return Page([finding], NOTES.splitlines(), {"To reproduce this page:": [again]})
 

@@ -20,10 +20,11 @@ from camac_dra.training.evaluation.baseline_results import (
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
-from camac_dra.training.evaluation.policy_jobs import PolicyJob, has_starting_weights
+from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.verdict import UNTRAINED
+from camac_dra.training.starting_weights import has_starting_weights
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
@@ -111,10 +112,13 @@ class AllocationTask(Task):
                 except OutOfTimeError as error:
                     left_out[LEARNING] = str(error)
             baselines = run_baselines(self, heuristics, background)
+        num_variants = len(results)
+        results += [result for result in baselines.results if result.name != policy.name]
         if has_untrained:
             begin_stage(UNTRAINED)
-            results.append(policy_result(PolicyJob(untrained=True), policy, self.config, background))
-        results += [result for result in baselines.results if result.name != policy.name]
+            # Programs may read the rows by position, so each released row keeps its index.
+            index = num_variants if getattr(policy, "forecasts", False) else len(results)
+            results.insert(index, policy_result(PolicyJob(untrained=True), policy, self.config, background))
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None

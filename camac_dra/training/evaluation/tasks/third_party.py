@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.training.evaluation.policy_jobs import with_starting_weights
 from camac_dra.training.evaluation.task import Task
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
