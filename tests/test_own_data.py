@@ -103,6 +103,12 @@ def test_the_result_says_how_many_pods_a_fixed_length_cuts_off(run, stay, share)
     assert stored["rows"][0]["interval"] is None
 
 
+def test_pods_without_gpus_are_not_called_cut_off():
+    Path("pods.csv").write_text(f"{PODS}\n1000,1024,0,0\n")
+    config = build_config("cloud", {OPTIONS: {"pods": "pods.csv"}, "environment.max_episode_length": 3})
+    assert evaluate(make_heuristic("first_fit", config), config, 1, 0).means()["cut_off"] == 0.0
+
+
 def test_breakdowns_get_steps_of_their_own():
     config = build_config("manufacturing", {OPTIONS: {"time_between_failures": 300}})
     rule = make_heuristic("spt", config)

@@ -108,7 +108,7 @@ class RequestReader:
         if self._is_priority:
             return offer.most * self._check_numbers("actions", actions, shape, offer.present, 1.0)
         if offer.menu is not None:
-            return _look_up_menu(offer.menu, self._check_levels(actions, shape, offer.present), offer.most)
+            return look_up_menu(offer, self._check_levels(actions, shape, offer.present))
         unit = fair_share if self._in_shares else np.where(np.isfinite(limit), limit, offer.most)
         return np.minimum(offer.most, self._to_multiples(actions, shape, offer.present) * unit)
 
@@ -184,12 +184,11 @@ def _broadcast_mask(present: np.ndarray, values: np.ndarray) -> np.ndarray:
     return present.reshape(present.shape + (1,) * (values.ndim - 2))
 
 
-def _look_up_menu(menu: np.ndarray, levels: np.ndarray, max_request: np.ndarray) -> np.ndarray:
-    """Return the requests (B, n, R) that the discrete actions ``levels`` (B, n) select from ``menu``.
-
-    ``menu`` is an `Offer.menu`, which defines the request that each action stands for. The requests are
-    clipped to ``max_request``.
-    """
+def look_up_menu(offer: Offer, levels: np.ndarray) -> np.ndarray:
+    """Return the requests (B, n, R) that ``levels`` (B, n) select from `Offer.menu`, up to the maximum."""
+    menu = offer.menu
+    assert menu is not None
+    max_request = offer.most
     if menu.ndim == 4:
         return np.minimum(max_request, np.take_along_axis(menu, levels[:, :, None, None], axis=2)[:, :, 0])
     resource = np.take_along_axis(menu, levels[..., None], axis=2)  # (B, n, 1)

@@ -67,6 +67,16 @@ def test_agent_switches_only_for_enough_gain_or_without_a_current_choice():
     assert damped_choice(values, is_current, np.array([[0.4, 0.6, 9.0]])).tolist() == [[1, 0, 1]]
 
 
+@pytest.mark.parametrize("scenario", ["edge", "iot"])
+def test_best_response_does_not_depend_on_the_agents_action_type(scenario):
+    def score(action_type):
+        environment = {"environment.action_type": action_type, "environment.max_episode_length": 5}
+        config = build_config(scenario, {**environment, "model": {"type": "actor_critic"}})
+        return evaluate(make_heuristic("best_response", config), config, 1, 7).efficiency[0]
+
+    assert score("multi_discrete") == score("discrete") > 0.0
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("scenario", "rule", "rivals", "settings"),

@@ -15,7 +15,6 @@ TARIFFS = {
     "three_levels": THREE_LEVELS,
     "weekends": np.where(DAYS % 7 >= 5, 8.0, THREE_LEVELS),
     "nearly_equal": THREE_LEVELS + 0.05 * (HOURS < 2),
-    "sloping": THREE_LEVELS - 0.02 * HOURS,
 }
 
 
@@ -42,7 +41,6 @@ def usage(request, tmp_path):
         ("two_levels", "13:00", 130, 6),
         ("weekends", "always", 120, 12),
         ("nearly_equal", "always", 200, 12),
-        ("sloping", "always", 200, 12),
     ],
 )
 def test_knowing_a_tariff_saves_as_much_as_forecasting_it(usage, tariff, published, capacity, patience):

@@ -196,6 +196,8 @@ class Cloud(Dynamics):
         if stay is not None:
             unplayed = max(1.0 - self.episode_length / len(self._workload.pods), 0.0)
             return np.full(len(capacity), unplayed if stay == "trace" else 0.0)
+        if not self._workload.pods[:, NUMBER].any():  # no length would reach the demand
+            return np.zeros(len(capacity))
         wanted = self.settings.demand * capacity
         requested = np.cumsum(self._pods[..., NUMBER] * self._pods[..., PART], axis=1)  # (B, T + 1)
         beyond = requested > wanted[:, None]

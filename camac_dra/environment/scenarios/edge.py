@@ -26,6 +26,7 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
+from camac_dra.environment.request_reader import look_up_menu
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -141,7 +142,7 @@ class BestResponse(Heuristic):
         toll = net_value / self.tuned_net_value * congestion_toll(load, own_load, self.softness)
         cost = np.where(in_range > 0.0, upload_cost * distance + toll, np.inf)
         min_gain = self.min_saving + lot[..., 0] / self.switch_rate
-        return env.requests_from_actions(damped_choice(-cost, was_used > 0.0, min_gain))
+        return look_up_menu(env.state.offer, damped_choice(-cost, was_used > 0.0, min_gain))
 
 
 class Edge(Dynamics):

@@ -25,6 +25,7 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
+from camac_dra.environment.request_reader import look_up_menu
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -129,7 +130,7 @@ class BestResponse(Heuristic):
         half = np.take_along_axis(halves, channel[..., None, None], axis=2)[:, :, 0]
         _, _, _, stays, _, load_with_half, *_ = np.moveaxis(half, 2, 0)
         takes_half = (stays > 0.0) & (load_with_half <= self.max_load + self.urgency * queue * charge)
-        return env.requests_from_actions(1 + channel + env.num_resources * takes_half)
+        return look_up_menu(env.state.offer, 1 + channel + env.num_resources * takes_half)
 
 
 class MaxWeight(Heuristic):
