@@ -50,6 +50,7 @@ def test_main_job_trains_deploys_and_compares(
     ):
         assert detail in page
     stored = json.loads(comparison.read_text())
+    assert [row["name"] for row in stored["rows"][:3]] == ["trained", "learning", "untrained"]
     shares = {row["name"]: row["share"] for row in stored["savings"]["rows"]}
     assert {"untrained", "trained", "learning", "price_rank"} <= shares.keys()
     assert (comparison.parent / f"best_rule_{stored['verdict']['rival']}").is_dir()

@@ -6,7 +6,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.scenarios.best_response import congestion_toll, damped_choice
-from camac_dra.models.heuristics import HEURISTICS, make_heuristic
+from camac_dra.models.heuristics import HEURISTICS, heuristics_of, make_heuristic
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from tests.environment.problems import problem
@@ -68,13 +68,14 @@ def test_agent_switches_only_for_enough_gain_or_without_a_current_choice():
 
 
 @pytest.mark.parametrize("scenario", ["edge", "iot"])
-def test_best_response_does_not_depend_on_the_agents_action_type(scenario):
-    def score(action_type):
+def test_rules_that_choose_a_resource_need_no_discrete_actions(scenario):
+    def scores(action_type):
         environment = {"environment.action_type": action_type, "environment.max_episode_length": 5}
         config = build_config(scenario, {**environment, "model": {"type": "actor_critic"}})
-        return evaluate(make_heuristic("best_response", config), config, 1, 7).efficiency[0]
+        rules = heuristics_of(config.environment).values()
+        return [evaluate(rule(), config, 1, 7).efficiency[0] for rule in rules]
 
-    assert score("multi_discrete") == score("discrete") > 0.0
+    assert scores("multi_discrete") == scores("discrete")
 
 
 @pytest.mark.slow

@@ -52,7 +52,7 @@ class _ServerRule(Heuristic):
         """Return requests (B, N, R)."""
         self.field(env)
         score = np.where(env.state.draw["possible"], self.score(env.state), np.inf)
-        return env.requests_from_actions(score.argmin(axis=2))
+        return look_up_menu(env.state.offer, score.argmin(axis=2))
 
     @abstractmethod
     def score(self, state: EnvironmentState) -> np.ndarray:

@@ -53,7 +53,7 @@ class _ChannelRule(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
         self.field(env)
-        return env.requests_from_actions(self.choices(env.state))
+        return look_up_menu(env.state.offer, self.choices(env.state))
 
     @abstractmethod
     def choices(self, state: EnvironmentState) -> np.ndarray:

@@ -255,7 +255,7 @@ class CompetitiveComparison(ForeignComparison):
         table = PageTable("Results against random play", *self.cells(), trained)
         by_side = ", ".join(f"{100 * share:.0f} % as {side}" for side, share in won.items())
         finding = Finding(
-            f"{title}: {self.num_episodes} test episodes per side, with a seed of their own",
+            f"{title}: {self.num_episodes} test episodes per side, from the evaluation seed",
             [f"Trained agents win {100 * np.mean(list(won.values())):.0f} % of games against random play."],
             f"The trained agents win {by_side}.",
             [SINGLE_RUN_NOTE],

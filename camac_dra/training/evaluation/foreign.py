@@ -383,7 +383,7 @@ class ForeignComparison(ComparisonResult):
         table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)
         relation = {"win": "earns", "tie": "ties with", "loss": "earns more:"}[verdict.outcome]
         finding = Finding(
-            f"{title}: {self.num_episodes} test episodes, with a seed of their own",
+            f"{title}: {self.num_episodes} test episodes, from the evaluation seed",
             [
                 f"Trained agents earn {trained_return:.4g}.",
                 UNTRAINED_HEADLINE

@@ -285,17 +285,16 @@ def execute_run(
 
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
-    """Evaluate all baselines on the test episodes, and return their results with the data's caveats."""
+    """Evaluate all baselines on the test episodes, and return a summary of their results."""
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
-    task = task_for(config)
-    summary = task.baselines()
+    summary = task_for(config).baselines()
     tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
-    return {**summary, "caveats": list(task.audit().caveats(trained=True))}
+    return summary
 
 
 def _train(config: Config) -> dict[str, Any]:
-    """Start or resume training, then evaluate the best policy on the held-out episodes."""
+    """Start or resume training, then evaluate the best policy on the test episodes."""
     with open_trial(config) as experiment:
         experiment.loop.on_evaluation = lambda evaluation: tune.report(dict(evaluation))
         status = experiment.train()

@@ -30,6 +30,7 @@ import numpy as np
 import pandas as pd
 from rich.table import Table as ScreenTable
 
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.persistence.run_directory import METRICS, REPORT
 from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
@@ -118,7 +119,7 @@ class BenchmarkResults:
             _aggregate_scores(trained, shared_scores, rng),
             _performance_profiles(shared_scores, rng),
             _improvement_probabilities(shared_scores, rng),
-            [f"{run.scenario}: {text}" for run, result in finished for text in result.get("caveats", ())],
+            [caveat for run, _ in finished if run.algorithm == RULES for caveat in _data_caveats(run)],
         )
 
     def write(self, folder: Path, again: str) -> None:
@@ -307,6 +308,12 @@ def _result_rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[
         yield row(rule["name"], RULE, rule["measures"])
     if result["optimum"] is not None:
         yield row(OPTIMUM, OPTIMUM, {"efficiency": result["optimum"]})
+
+
+def _data_caveats(run: Run) -> list[str]:
+    """Return the sentences on test data of the run's scenario that are trained on, replayed or left out."""
+    audit = task_for(run.config, probe=False).audit()
+    return [f"{run.scenario}: {caveat}" for caveat in audit.caveats(trained=True)]
 
 
 def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:

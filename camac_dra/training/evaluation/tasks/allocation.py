@@ -116,7 +116,7 @@ class AllocationTask(Task):
         results += [result for result in baselines.results if result.name != policy.name]
         if has_untrained:
             begin_stage(UNTRAINED)
-            # Programs may read the rows by position, so each released row keeps its index.
+            # Programs may read the rows by position, and only agents that forecast had this one in b4bb84f.
             index = num_variants if getattr(policy, "forecasts", False) else len(results)
             results.insert(index, policy_result(PolicyJob(untrained=True), policy, self.config, background))
         audit = audit_comparison(self.config, policy, run)
