@@ -63,12 +63,14 @@ def test_in_a_tie_only_the_work_that_the_cheap_hour_can_take_waits(usage):
     np.testing.assert_allclose(usage(prices, demand, "always", 10, 6), expected, atol=0.31)  # the reserve
 
 
-def test_work_does_not_wait_for_a_tiny_gain_just_before_a_peak(usage):
+@pytest.mark.parametrize("patience", [6, 3], ids=["peak before the deadline", "peak after it"])
+def test_work_does_not_wait_for_a_tiny_gain_just_before_a_peak(usage, patience):
     prices = np.where((HOURS >= 3) & (HOURS < 8), 40.0, 25.0 - 0.02 * HOURS)[: SPLIT + 8]
     demand = np.zeros((len(prices), 1))
     demand[SPLIT] = 9.0
     demand[SPLIT + 2] = 10.0  # unexpected, and needs all of the last hour before the peak
-    np.testing.assert_allclose(usage(prices, demand, "always", 10, 6), [9, 0, 10, 0, 0, 0, 0, 0], atol=1e-3)
+    expected = [9, 0, 10, 0, 0, 0, 0, 0]
+    np.testing.assert_allclose(usage(prices, demand, "always", 10, patience), expected, atol=1e-3)
 
 
 @pytest.mark.parametrize(
@@ -78,9 +80,9 @@ def test_work_does_not_wait_for_a_tiny_gain_just_before_a_peak(usage):
         pytest.param([0.0, -1e9, 1.0], 1.0, 0.08, id="deep dip"),
         pytest.param([0.1, -1.0, 1.0], 1.0, 0.0, id="no tie"),
         pytest.param([-0.01, 1.0, 0.0], 1.0, 0.04, id="peak"),
-        pytest.param([0.0, 0.0, -1.0], 1.0, 0.0, id="dip after the deadline"),
+        pytest.param([0.0, 0.0, 0.0], 1.0, 0.0, id="constant"),
         pytest.param([0.0, -1.0, 1.0], np.nan, 0.0, id="unpublished"),
     ],
 )
-def test_the_margin_of_a_tie_is_a_share_of_the_largest_change_within_reach(cost, published, margin):
-    assert tie_margin(np.array(cost), np.full(3, published), 2) == pytest.approx(margin)
+def test_the_margin_of_a_tie_is_a_share_of_the_largest_change(cost, published, margin):
+    assert tie_margin(np.array(cost), np.full(3, published)) == pytest.approx(margin)

@@ -51,7 +51,6 @@ class _Plan(NamedTuple):
     demand: np.ndarray  # (S, T, T) the coming deferrable work by interval
     free: np.ndarray  # (S, T) the capacity for it
     at_risk: float  # the work that must run now to keep its deadline
-    reach: int  # the periods within the longest deadline
 
 
 def announcements_of(view: ForecastView, forecast: np.ndarray) -> np.ndarray:
@@ -185,13 +184,13 @@ def _prepare_plan(scalars: np.ndarray, due: np.ndarray, headroom: np.ndarray, ou
         end += 1
     dependable = _free_capacity(scalars, headroom, outlook, RESERVE)[BUSIEST]
     at_risk = work_to_run_now(due, demand[BUSIEST], dependable[:end])
-    return _Plan(due, demand, _free_capacity(scalars, headroom, outlook, 0.0), at_risk, end)
+    return _Plan(due, demand, _free_capacity(scalars, headroom, outlook, 0.0), at_risk)
 
 
 @compiled
 def _amount_at(costs: np.ndarray, published: np.ndarray, plan: _Plan) -> float:
     """Return the work that a pool should run now, given one agent's expected ``costs`` (2, T)."""
-    margin = tie_margin(costs[0], published, plan.reach)
+    margin = tie_margin(costs[0], published)
     cost = np.empty(plan.free.shape)
     for scenario in range(_SCENARIOS):
         for period in range(costs.shape[1]):

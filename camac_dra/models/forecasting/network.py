@@ -87,7 +87,7 @@ def compile_loops() -> None:
     view = ForecastView.of(observations, 1)
     read_ring(view.series.price, 0, np.arange(1))
     encode_series(view.series, np.ones(1))
-    tie_margin(np.ones(1), np.ones(1), 1)  # the planner calls it from Python
+    tie_margin(np.ones(1), np.ones(1))  # the planner calls it from Python
     ArrivalForecaster().update(view.series.arrivals)
     announcements = announcements_of(view, ArrivalForecaster()(view.series.arrivals))
     make_bids(view, forecast_prices(view.series, Forecaster()), announcements)

@@ -126,12 +126,10 @@ class TracePlanner(Heuristic):
 
     def _tie_margins(self, price: np.ndarray, published: np.ndarray) -> np.ndarray:
         """Return a surcharge on ``price`` (T, B, 1, R): the `tie_margin` in the current step, and 0 later."""
-        patience = self._classes.patience
-        reach = len(price) if patience is None else int(self._ends.searchsorted(patience.max() - 1))
         margins = np.zeros_like(price)
         for env, resource in np.ndindex(published.shape[:2]):
             cost = dense(price[1:, env, 0, resource])
-            margins[0, env, 0, resource] = tie_margin(cost, dense(published[env, resource]), reach)
+            margins[0, env, 0, resource] = tie_margin(cost, dense(published[env, resource]))
         return margins
 
     def _quiet(self, arrivals: np.ndarray) -> np.ndarray:
