@@ -24,6 +24,7 @@ from pathlib import Path
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
+from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.training.studies.search import BEST, RESULTS, Search, Trial, num_grid_points, read_space
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
@@ -43,7 +44,7 @@ def _run(arguments: list[str]) -> int:
     options, overrides = parse_arguments(_parser(), arguments)
     if options.samples < 1:
         raise ConfigurationError(f"--samples: must be at least 1, got {options.samples}")
-    config = build_config(options.config, overrides, options.size)
+    config = make_room_for_data(build_config(options.config, overrides, options.size), overrides, trains=True)
     space = read_space(options.space, config)
     folder = Path(options.output)
     search = Search(config, space, folder, options.samples)

@@ -11,11 +11,13 @@ import pytest
 
 from camac_dra.cli.data import with_data
 from camac_dra.environment import VectorEnvironment
-from camac_dra.environment.oracle import record_episodes
+from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.studies.benchmark import grid
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import warn_once
 from tests.recipes import Recipe
 
 OPTIONS = "environment.dynamics.options"
@@ -26,6 +28,7 @@ PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli"
 @pytest.fixture(autouse=True)
 def empty_folder(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
+    warn_once.cache_clear()
 
 
 @pytest.fixture
@@ -109,6 +112,56 @@ def test_pods_without_gpus_are_not_called_cut_off():
     assert evaluate(make_heuristic("first_fit", config), config, 1, 0).means()["cut_off"] == 0.0
 
 
+def test_a_benchmark_makes_room_for_small_pods_and_says_so(tmp_path, caplog):
+    Path("pods.csv").write_text(f"{PODS}\n100,128,1,50\n")
+    settings = {f"{OPTIONS}.pods": "pods.csv"}
+    needed = with_data(build_config("cloud"), "pods.csv", {}, trains=True).environment.max_episode_length
+    assert f"raised from 270 to {needed}" in caplog.text
+    runs = grid(["cloud"], ["own", "actor_critic"], 1, tmp_path, settings)
+    assert [run.config.environment.max_episode_length for run in runs] == [needed] * 3
+
+
+def test_the_optimum_counts_only_the_gpus_that_pods_accept():
+    Path("hosts.csv").write_text("cpu_milli,memory_mib,gpu,model\n64000,65536,2,A100\n64000,65536,6,T4\n")
+    Path("pods.csv").write_text(f"{PODS},gpu_spec,count\n100,128,1,1000,A100,7\n100,128,1,1000,,1\n")
+    files = {"hosts": "hosts.csv", "pods": "pods.csv"}
+    settings = {OPTIONS: files, "environment.num_agents": 2, "environment.max_episode_length": 8}
+    config = build_config("cloud", settings)
+    optimum = solve_oracle(record_episodes(config.environment, 4, 0)).efficiency
+    result = evaluate(make_heuristic("fgd", config), config, 4, 0)
+    best = result.episodes["gpu_allocation"] == 3 / 8
+    assert best.any()
+    np.testing.assert_allclose(optimum[best], result.efficiency[best])
+
+
+@pytest.mark.parametrize("time", ["{}", "2024-05-01 08:0{}", "2024-05-01T08:0{}:00Z"])
+def test_pods_have_numbers_or_dates_and_may_still_run(time):
+    first, second, third = map(time.format, range(3))
+    pods = [f"1000,1024,1,250,{times}" for times in (f"{first},", f"{second},{third}", f"{third},")]
+    Path("pods.csv").write_text("\n".join([f"{PODS},creation_time,deletion_time", *pods]))
+    env = VectorEnvironment(build_config("cloud", {OPTIONS: {"pods": "pods.csv", "stay": "trace"}}))
+    assert env.dynamics._workload.stay.tolist() == [3, 1, 1]
+
+
+def play_orders(text, rule="fifo"):
+    Path("orders.csv").write_text(text)
+    config = with_data(build_config("manufacturing"), "orders.csv", {}, trains=True)
+    return evaluate(make_heuristic(rule, config), config, 1, 0).means()
+
+
+def test_the_gap_is_measured_from_the_best_known_makespan(caplog):
+    rows = [f"{row},11,99" for row in flow_shop(3).splitlines()[1:]]
+    result = play_orders("\n".join(["order,machine,time,best_known,due_date", *rows]))
+    assert (result["makespan"], result["gap"]) == (11, 0.0)
+    assert "due_date is ignored" in caplog.text
+
+
+@pytest.mark.parametrize(("second_start", "warns"), [(0, False), (2, True)])
+def test_an_optimal_start_that_a_rule_beats_is_reported(caplog, second_start, warns):
+    play_orders(f"order,machine,time,optimal_start\na,saw,2,0\nb,mill,2,{second_start}\n")
+    assert ("is not optimal" in caplog.text) == warns
+
+
 def test_breakdowns_get_steps_of_their_own():
     config = build_config("manufacturing", {OPTIONS: {"time_between_failures": 300}})
     rule = make_heuristic("spt", config)
@@ -130,6 +183,26 @@ def test_own_chain(run):
     # Both stocks fall to 10 and stay there. The factory buys material from the third of 30 periods.
     holding = 0.2 * (20 + 29 * 10) + 0.1 * (40 + 30 + 20 + 27 * 10)
     assert rows["what_was_sold"]["profit"] == pytest.approx(2.0 * 300 - 0.5 * 280 - holding)
+
+
+@pytest.mark.parametrize(("transport", "warns"), [({}, False), ({"transport": 270}, True)])
+def test_a_large_chain_is_limited_only_by_its_own_transport(caplog, transport, warns):
+    options = {"demand": 1000, "demand_deviation": 0, "stock": [5000] * 3, "lead_time": [1] * 3}
+    settings = {f"environment.resource_limits.{name}": limit for name, limit in transport.items()}
+    settings[OPTIONS] = options | {"capacity": [2000] * 3}
+    shipped = build_config("supply_chain", settings)
+    assert with_data(shipped, None, {}, trains=False, is_stored=True) == shipped
+    config = with_data(shipped, None, settings, trains=True)
+    fill_rate = evaluate(make_heuristic("what_was_sold", config), config, 1, 0).means()["fill_rate"]
+    assert (fill_rate == pytest.approx(1.0)) != warns
+    assert ("set it to 6000" in caplog.text) == warns
+
+
+def test_base_stock_levels_for_a_constant_demand_cover_the_lead_times():
+    config = build_config("supply_chain", {f"{OPTIONS}.demand_deviation": 0})
+    rule = make_heuristic("newsvendor", config)
+    evaluate(rule, config, 1, 0)
+    assert rule.levels.tolist() == [20 * 4, 20 * 10, 20 * 21]
 
 
 def test_own_scenario(run, tmp_path, monkeypatch):

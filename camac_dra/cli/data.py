@@ -27,8 +27,12 @@ _OPTIONS = "environment.dynamics.options"
 _TEST_OPTIONS = f"{_OPTIONS}.evaluation"
 
 
-def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *, trains: bool) -> Config:
+def with_data(
+    config: Config, path: str | None, overrides: Mapping[str, Any], *, trains: bool, is_stored: bool = False
+) -> Config:
     """Return ``config`` with the file at ``path`` as its test data, and also as training data if it trains.
+
+    A configuration that ``is_stored`` in a run keeps its sizes, unless it gets new data or settings.
 
     Raises:
         ConfigurationError: the scenario takes no file, or the data would undo one of the ``overrides``.
@@ -40,9 +44,8 @@ def with_data(config: Config, path: str | None, overrides: Mapping[str, Any], *,
     config = config.with_value("environment", config.environment.with_defaults_of(scenario))
     settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
-    is_new_problem = trains or path is not None or any(name.startswith("environment") for name in settings)
-    kept = settings if is_new_problem else [*settings, "environment.max_episode_length"]  # as in a stored run
-    chosen = make_room_for_data(chosen, kept, trains=trains)
+    if not is_stored or path is not None or any(name.startswith("environment") for name in settings):
+        chosen = make_room_for_data(chosen, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
     if not scenario.data_sizes(played.environment):

@@ -10,7 +10,12 @@ from camac_dra.cli import deploy_jobs
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
-from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
+from camac_dra.cli.session import (
+    cluster_address,
+    prepare_session,
+    resolve_checkpoint_and_config,
+    uses_stored_config,
+)
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -176,7 +181,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         rate = {"model.learning_rate": settings.pop("model.learning_rate")}
         learning_rate = build_config(None, rate).model.learning_rate
     folder, config = resolve_checkpoint_and_config(args, settings)
-    config = with_data(config, args.data, overrides, trains=False)
+    config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
     check_output_files(config, args.schedule, args.json)
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")

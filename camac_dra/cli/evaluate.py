@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, QUIET, TRUST
 from camac_dra.cli.output import current_command
-from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
+from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config, uses_stored_config
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, path_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
@@ -83,7 +83,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     _check_outputs(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
-    config = with_data(config, args.data, overrides, trains=False)
+    config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
     check_output_files(config, args.schedule, args.json)
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()

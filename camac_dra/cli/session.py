@@ -57,6 +57,11 @@ def local_path(path: str) -> str:
     return str(folder)
 
 
+def uses_stored_config(args: argparse.Namespace) -> bool:
+    """Return whether the options select the configuration that a checkpoint stores."""
+    return args.checkpoint is not None and args.config is None and args.size is None
+
+
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
@@ -89,9 +94,9 @@ def resolve_checkpoint_and_config(
     _check_no_training_settings(changed_overrides(text, name, overrides))
 
     def load_config(settings: dict[str, Any]) -> Config:
-        if args.config is not None or args.size is not None:
-            return build_config(args.config, settings, args.size)
-        return saved_config(text, name, settings, trust=args.trust)
+        if uses_stored_config(args):
+            return saved_config(text, name, settings, trust=args.trust)
+        return build_config(args.config, settings, args.size)
 
     config = load_config(overrides)
     if config.model.bidding is not None:

@@ -49,6 +49,7 @@ class Records:
     keys: Sequence[Hashable]  # (J,) made from the contents, so an item has the same key in any file
     played: np.ndarray | None = None  # (J,) mask of those in the running episodes; None if all are sampled
     min_run: int = 1  # fewer consecutive keys may be in another file by chance
+    aliases: Sequence[Hashable] | None = None  # (J,) second keys; an item is recognised by either
 
 
 class Dynamics(ABC):
@@ -302,6 +303,11 @@ def make_room_for_data(config: Config, fixed: Collection[str], *, trains: bool) 
     problem = _resized(problem, {name: size for name, size in sizes.items() if name not in kept})
     steps = max(map(scenario.steps_needed, played(problem)))
     if steps > problem.max_episode_length and "max_episode_length" not in kept:
+        if "max_episode_length" in problem.model_fields_set:
+            warn_once(
+                f"environment.max_episode_length: raised from {problem.max_episode_length} to {steps}, so "
+                "that episodes hold the data. A value on the command line is kept"
+            )
         problem = _resized(problem, {"max_episode_length": steps})
     return config.model_copy(update={"environment": problem})
 

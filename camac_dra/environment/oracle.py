@@ -94,7 +94,8 @@ def solve_oracle(episodes: Episodes) -> OracleSolution:
     if plan is None:
         kind = dynamics.problem.dynamics.kind
         raise OracleError(
-            f"the optimal return cannot be computed for the scenario {kind!r} (environment.dynamics.kind)"
+            f"the optimal return cannot be computed for the scenario {kind!r} (environment.dynamics.kind) "
+            "with these settings and data"
         )
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
     world = episodes.world

@@ -156,6 +156,8 @@ def _read_table(path: str, strict: bool) -> pd.DataFrame:
     operations["time"] = trace.numbers("time")
     if strict:
         _check_sorted(trace, operations)
+    for column in (name for name in trace.columns if name.startswith(("due", "deadline"))):
+        trace.warn(f"{column} is ignored: due dates cannot be read from a file.")
     if "optimal_start" in trace.columns:
         operations["optimal_start"] = trace.numbers("optimal_start")
     if "best_known" in trace.columns:

@@ -5,7 +5,7 @@ import pytest
 
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.deployment import Deployment
-from camac_dra.deployment.runtime.ledger import CAPACITY_EXHAUSTED, REQUESTS_FELL_SHORT
+from camac_dra.deployment.runtime.ledger import CAPACITY_EXHAUSTED, OWN_LIMIT_REACHED, REQUESTS_FELL_SHORT
 from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.utils.config.config_loader import build_config
@@ -33,6 +33,16 @@ def test_servers_that_a_served_user_did_not_choose_are_no_unmet_demand():
 def test_overloaded_servers_are_named_as_the_cause():
     summary, _ = deployed("edge", "nearest", load=3.0)
     assert [shortfall.why for shortfall in summary.got_least] == [CAPACITY_EXHAUSTED] * 3
+
+
+def test_a_car_that_charges_at_its_stations_limit_is_not_blamed():
+    limits = {"environment.resource_limits.power": 1000, "environment.constraints.agent_limits.power": 0.5}
+    config = build_config("smart_grid", limits)
+    plant = SimulatedPlant(config.environment, 0)
+    with Deployment(plant, make_heuristic("greedy", config), config.coordination) as deployment:
+        while not deployment.step().episodes:
+            pass
+        assert {shortfall.why for shortfall in deployment.summary().got_least} == {OWN_LIMIT_REACHED}
 
 
 def test_node_is_judged_by_the_packets_that_it_delivered():

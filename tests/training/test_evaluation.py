@@ -288,8 +288,8 @@ def test_table_reports_the_optimality_gap() -> None:
     row = summarise([evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)], exact)
     loose = Reference(optimum=np.ones(1), gap=0.034)
     text = " ".join(printed(Comparison({"greedy": row}, loose, 1, SEED)).split())
-    assert "at most 3.4 % too high" in text
-    assert "too high" not in printed(Comparison({"greedy": row}, exact, 1, SEED))
+    assert "the true one is at most 3.4 % lower" in text
+    assert "upper bound" not in printed(Comparison({"greedy": row}, exact, 1, SEED))
 
 
 def test_table_explains_a_missing_optimum() -> None:

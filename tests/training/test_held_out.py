@@ -14,7 +14,9 @@ from camac_dra.environment.scenarios.cloud import Cloud
 from camac_dra.environment.scenarios.supply_chain import SupplyChain
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.foreign import EpisodeReturns, ForeignComparison
 from camac_dra.training.evaluation.held_out import audit_comparison
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
 
 OPTIONS = "environment.dynamics.options"
@@ -40,7 +42,7 @@ ORDERS = ("instance,order,machine,time", "{path}{n},1,{path},{n}")
 DATA = {  # the configuration for a file, its header, and the rows of item n
     "job_shop": (from_file("job_shop"), *ORDERS),
     "manufacturing": (from_file("manufacturing"), *ORDERS),
-    "pods": (from_file("cloud"), "name,cpu_milli,memory_mib,num_gpu,gpu_milli", "p{n},1000,1024,1,1000"),
+    "pods": (from_file("cloud"), "name,cpu_milli,memory_mib,num_gpu,gpu_milli", "p{n},1000,10{n},1,1000"),
     "links": (
         lambda path: build_config("iot", {f"{OPTIONS}.links": path}),
         "src,dst,channel,pdr",
@@ -78,6 +80,35 @@ def test_a_copy_and_an_overlap_are_recognised(kind):
         assert (audit.num_played, audit.num_trained_on, audit.held_out) == (20, shared, not shared)
     Path("training.csv").unlink()
     assert audit_comparison(config, policy).held_out is None
+
+
+@pytest.mark.parametrize("hour", ["08:00", "08:00+01:00", "08:00Z"])
+def test_sessions_are_recognised_by_their_local_time_or_by_utc(hour):
+    def sessions(path, arrival, **settings):
+        departure = arrival.replace("08", "12")
+        Path(path).write_text(f"{DATA['sessions'][1]}\na,2024-01-02 {arrival},2024-01-02 {departure},5")
+        return trace(path, "sessions", "sessions", 24, slot_minutes=60, **settings)
+
+    policy = SimpleNamespace(config=sessions("training.csv", "08:00"))
+    assert audit_comparison(sessions("test.csv", hour, timezone="Europe/Berlin"), policy).held_out is False
+
+
+def test_pods_are_recognised_without_their_names():
+    policy = SimpleNamespace(config=configured("pods", "training.csv"))
+    for first, held_out in ((1, False), (21, True)):
+        rows = [f"1000,10{n},1,1000" for n in range(first, first + 20)]
+        Path(f"{first}.csv").write_text("\n".join(["cpu_milli,memory_mib,num_gpu,gpu_milli", *rows]))
+        assert audit_comparison(from_file("cloud")(f"{first}.csv"), policy).held_out is held_out
+
+
+def test_a_third_party_environments_episodes_are_not_called_held_out():
+    task = task_for(
+        build_config({"environment": {"factory": "my.simulator", "max_episode_length": 5}}), probe=False
+    )
+    rows = [EpisodeReturns(name, ["a"], np.ones((2, 1)), np.ones(2)) for name in ("trained", "random")]
+    assert task.describe_comparison([]).endswith("20 test episodes")
+    assert "2 test episodes" in str(ForeignComparison(rows, 2, 0).table().title)
+    assert list(task.audit().caveats(trained=True)) == []
 
 
 def test_traces_that_agree_in_a_few_steps_are_unrelated():
@@ -162,7 +193,7 @@ def test_random_numbers_that_a_scenario_keeps_to_itself_make_episodes_distinct()
 
 def test_a_stored_run_keeps_its_episode_length():
     stored = build_config("cloud", {"environment.max_episode_length": 50})
-    assert with_data(stored, None, {}, trains=False).environment.max_episode_length == 50
+    assert with_data(stored, None, {}, trains=False, is_stored=True).environment.max_episode_length == 50
 
 
 def test_sessions_are_recognised_in_another_time_zone():

@@ -2,8 +2,10 @@
 
 import numpy as np
 import pytest
+from ray.rllib.env import EnvContext
 
 from camac_dra.models.heuristics import make_heuristic
+from camac_dra.rllib.runs import RunEnvironment
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
 
@@ -24,6 +26,17 @@ def test_only_a_node_that_changes_its_channel_pays():
     assert charged.info["grants"][0, 1, 2] == 250.0
     assert (free.rewards - charged.rewards)[0] == pytest.approx([0.0, 0.4 * 250 / (1000 / 3 * 4), 0.0])
     assert np.array_equal(free.info["values"], charged.info["values"])
+
+
+def test_rllibs_environment_charges_the_same():
+    config = task(0.4).config
+    ours, rllibs = task(0.4).make_env(1, seed=0), RunEnvironment(EnvContext({"run": config}, 0))
+    ours.reset(0)
+    rllibs.reset(seed=0)
+    for actions in ([1, 2, 0], [1, 3, 4]):
+        expected = ours.step(np.array([actions])).rewards[0]
+        _, rewards, *_ = rllibs.step(dict(zip(ours.agent_ids, actions, strict=True)))
+        assert list(rewards.values()) == pytest.approx(expected)
 
 
 def test_validation_is_not_charged():

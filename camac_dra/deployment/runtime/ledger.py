@@ -31,6 +31,7 @@ MAX_FILE_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.
 MAX_ROTATED_FILES = 7
 CAPACITY_EXHAUSTED = "the capacity was exhausted"
 REQUESTED_LESS = "it requested less, although capacity was available"
+OWN_LIMIT_REACHED = "it got all that it was allowed to request"
 REQUESTS_FELL_SHORT = "it requested too little or too late"
 GRANT_UNUSABLE = "the plant could not use the whole grant, for example because pods did not fit"
 SHADOW_ONLY = "the plant did not run the work in time (in shadow mode, the agents have no control)"
@@ -215,7 +216,10 @@ class ScenarioShortfalls:
             self._unserved[_explain_fallback(source)] += unserved * (sources == source)
             unserved = unserved * (sources != source)
         denied = self._is_denied(record)
-        self._unserved[REQUESTS_FELL_SHORT] += unserved * ~denied
+        wanted = record.wanted
+        at_limit = wanted.any(axis=1) & (record.grants >= _FULL * wanted).all(axis=1) & ~denied
+        self._unserved[REQUESTS_FELL_SHORT] += unserved * ~(denied | at_limit)
+        self._unserved[OWN_LIMIT_REACHED] += unserved * at_limit
         self._unserved[CAPACITY_EXHAUSTED] += unserved * denied
 
     def _is_denied(self, record: DecisionRecord) -> np.ndarray:

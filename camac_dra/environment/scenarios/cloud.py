@@ -50,9 +50,10 @@ from camac_dra.environment.scenarios.cloud_workload import (
     TypicalPods,
     Workload,
     count_true,
+    max_acceptable_gpus,
     max_usable_gpus,
     pod_requests,
-    read_pod_keys,
+    read_pod_records,
     sample_indices,
     shuffled_indices,
 )
@@ -373,8 +374,11 @@ class Cloud(Dynamics):
             best = np.arange(score.shape[1]) == score.argmax(axis=1)[:, None]
             grants.append(offer.most * best[..., None])
             world, _ = self.settle(world, draw, grants[-1])
-        cards = world["gpus"] // PARTS  # (B,)
-        max_used = np.array([max_usable_gpus(*episode) for episode in zip(cards, pods, strict=True)])  # (B,)
+        cards = self._start["cards"].sum(axis=1) // PARTS  # (B, N)
+        max_used = np.minimum(
+            list(map(max_usable_gpus, cards.sum(axis=1), pods)),
+            list(map(max_acceptable_gpus, cards, world["model"], pods)),
+        )  # (B,)
         requested = (pods[..., NUMBER] * pods[..., PART]).sum(axis=1) / PARTS  # (B,)
         objective = Objective.of(weights, self.constraints, self.problem)
         bound = objective.served[..., -1].max(axis=1) * max_used - objective.lost[..., -1].mean(axis=1) * (
@@ -395,7 +399,7 @@ class Cloud(Dynamics):
     def data_records(self) -> Records | None:
         """Return the pods of the user's file."""
         path = self.settings.pods
-        return None if path == _SHIPPED_PODS else Records("pods", path, read_pod_keys(path))
+        return None if path == _SHIPPED_PODS else read_pod_records(path)
 
 
 def _read_workload(options: Cloud.Settings) -> Workload:

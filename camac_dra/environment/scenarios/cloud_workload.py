@@ -9,16 +9,19 @@ Axes, always in this order: B parallel environments, G cards, N hosts; J pods, M
 from __future__ import annotations
 
 import math
+import re
 from collections import Counter
-from collections.abc import Hashable
 from dataclasses import dataclass
 
 import numpy as np
 from scipy import sparse
 
+from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.linear_programme import Solver
+from camac_dra.tables.event_times import EventTimes
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import did_you_mean
+from camac_dra.utils.tabular import decimals
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods
@@ -73,8 +76,8 @@ class Workload:
         return math.ceil(mean + margin * math.sqrt(variance) / gpus.mean())
 
 
-def read_pod_keys(path: str) -> list[Hashable]:
-    """Return a key for each pod: its requests, its name or else its creation time, and its repeat number.
+def read_pod_records(path: str) -> Records:
+    """Return the pods, each identified by its requests, its name or else its creation time, and its repeat.
 
     Unrelated files have pods of the same size, so without a name or time, only a whole file matches another.
     """
@@ -86,8 +89,12 @@ def read_pod_keys(path: str) -> list[Hashable]:
         columns.append(list(trace.text("creation_time", optional=True)))
     rows = list(zip(*columns, strict=True))
     counts = Counter(rows[index] for index in _repeat_by_count(trace, np.arange(len(rows))))
-    whole_file = hash(frozenset(counts.items())) if len(columns) == len(_POD_COLUMNS) else None
-    return [(whole_file, row, repeat) for row, count in counts.items() for repeat in range(count)]
+    requests = Counter(row[: len(_POD_COLUMNS)] for row in counts.elements())
+    whole_file = [hash(frozenset(requests.items()))] * counts.total()
+    if len(columns) == len(_POD_COLUMNS):
+        return Records("pods", path, whole_file, aliases=whole_file)
+    keys = [(row, repeat) for row, count in counts.items() for repeat in range(count)]
+    return Records("pods", path, keys, aliases=whole_file)
 
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
@@ -115,13 +122,22 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
             "count is ignored, because the file has the columns 'creation_time' and 'deletion_time'. In such "
             "a file, each row describes exactly one pod."
         )
-    created, deleted = map(trace.numbers, times)
+    created, deleted = _read_lifetimes(trace)
     trace.refuse(deleted < created, "deletion_time", "must not be before creation_time")
     order = np.argsort(created, kind="stable")  # many published lists are not sorted by time
     rows = rows[order]
     created = created[order]
     deleted = deleted[order]
     return rows, np.maximum(np.searchsorted(created, deleted) - np.arange(len(created)), 1)
+
+
+def _read_lifetimes(trace: Trace) -> tuple[np.ndarray, np.ndarray]:
+    """Return the creation and deletion times (J,), from numbers or dates. A running pod's is infinite."""
+    if re.fullmatch(decimals.NUMBER, trace.text("creation_time")[0]):
+        created, deleted = trace.numbers("creation_time"), trace.numbers("deletion_time", optional=True)
+    else:
+        created, deleted = EventTimes.read(trace, ["creation_time"], ["deletion_time"]).seconds
+    return created, np.where(np.isnan(deleted), np.inf, deleted)
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
@@ -211,6 +227,19 @@ def max_usable_gpus(cards: int, pods: np.ndarray) -> float:
         equalities=(balance[1:PARTS], np.zeros(PARTS - 1)),
     )
     return solved.value
+
+
+def max_acceptable_gpus(cards: np.ndarray, models: np.ndarray, pods: np.ndarray) -> float:
+    """Return an upper bound on the GPUs that ``pods`` (J, 5) can use, if only their accepted models matter.
+
+    ``cards`` and ``models`` (N,) describe the hosts. The pods that are confined to some set of models use at
+    most the cards of that set.
+    """
+    accepted = pods[:, MODELS]
+    sets = np.append(np.unique(accepted), np.bitwise_or.reduce(accepted[pods[:, NUMBER] > 0]))[:, None]
+    is_confined = accepted & ~sets == 0  # (sets, J)
+    gpus = pod_requests(pods)[:, 2]
+    return float((np.minimum(is_confined @ gpus, (sets >> models & 1) @ cards) + ~is_confined @ gpus).min())
 
 
 def count_true(mask: np.ndarray) -> np.ndarray:

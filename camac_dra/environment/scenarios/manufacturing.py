@@ -216,6 +216,7 @@ class Manufacturing(Dynamics):
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect unless orders is set")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
+        self._best_known = np.array([shop.best_known or 0.0 for shop in self.settings.read()])  # 0: unknown
         self._chosen = np.zeros(num_envs, int)  # (B,) the file's instances in the running episodes
         self._initial_floor: World  # the initial floor
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
@@ -234,6 +235,7 @@ class Manufacturing(Dynamics):
             self._chosen = (episode * batch_size + np.arange(batch_size)) % len(self._orders["times"])
             times, route, *starts = (table[self._chosen] for table in self._orders.values())
             floor = self.initial_floor(times, route)
+            floor["best_known"] = self._best_known[self._chosen]
             if starts:
                 floor["best"] = (starts[0] + times).max(axis=(1, 2))
                 self._starts = shop_floor.pad_operations(starts[0])
@@ -349,7 +351,7 @@ class Manufacturing(Dynamics):
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, its relative gap, and the orders' mean tardiness.
 
-        The gap is measured from the optimal makespan if that is known, and from a lower bound otherwise.
+        The gap is measured from the file's optimal or best known makespan, or else from a lower bound.
         """
         left = world["left"]
         exists = world["rate"] > 0.0
@@ -357,7 +359,13 @@ class Manufacturing(Dynamics):
         done = np.where(left > 0.0, end[:, None], world["ready"])
         late = np.maximum(done - world["due"], 0.0) * exists
         tardiness = late.sum(axis=1) / exists.sum(axis=1)
-        return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
+        if self._starts is not None and (end < (1.0 - 1e-6) * world["best"]).any():
+            warn_once(
+                f"{self.settings.orders}: a policy finished sooner than optimal_start does, so that "
+                "schedule is not optimal, and shares of the optimum are wrong. Remove the column"
+            )
+        reference = np.maximum(world["best"], world.get("best_known", 0.0))
+        return {"makespan": end, "gap": end / reference - 1.0, "tardiness": tardiness}
 
     def cut_off_share(self, world: World) -> np.ndarray:
         """Return the share of the operations that have not started."""

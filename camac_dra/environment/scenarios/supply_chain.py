@@ -18,7 +18,7 @@ Axes, always in this order: T periods, B parallel environments, N stages; M peri
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated
+from typing import Annotated, Any
 
 import numpy as np
 from pydantic import Field
@@ -30,6 +30,7 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -150,6 +151,8 @@ class Newsvendor(BaseStock):
         above = missing + np.append(holding[1:], 0.0)  # plus the supplier's unit holding cost
         mean = settings.demand * chain.risk_period
         deviation = settings.demand_deviation
+        if deviation == 0.0:
+            return mean
         demand = stats.poisson(mean)
         if deviation is not None:
             demand = stats.norm(mean, deviation * np.sqrt(chain.risk_period))
@@ -222,6 +225,17 @@ class SupplyChain(Dynamics):
     heuristics = (OrderWhatWasSold, Newsvendor, BaseStock, RunOut, RollingOrderPlan)
     num_features = 6
 
+    @classmethod
+    def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
+        """Raise a transport limit that was not chosen for this chain, so that it is no bottleneck."""
+        problem = problems[0]
+        name, limit = next(iter(problem.capacities.items()))
+        is_chosen = "resource_limits" in problem.model_fields_set and limit != sum(
+            SupplyChain.Settings().capacity
+        )
+        total = max(sum(cls.options_of(each).capacity) for each in problems)
+        return {} if is_chosen or limit >= total else {"resource_limits": {**problem.capacities, name: total}}
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Build the supply chain and check its configuration.
 
@@ -240,6 +254,13 @@ class SupplyChain(Dynamics):
                 raise ConfigurationError(f"environment.dynamics.options.{name}: {rule}")
         kind = "with kind 'supply_chain'"
         problem.must_have(kind, num_resources=1, holding_cost=1.0, loss_cost=0.0, weights=None)
+        transport = constraints.capacity[0, 0]
+        if transport < (needed := np.minimum(settings.capacity, settings.demand).sum()):
+            warn_once(
+                f"environment.resource_limits: all suppliers together may ship {transport:g} units per "
+                f"period, but passing on the mean demand takes {needed:g}. If transport is no bottleneck, "
+                f"set it to {sum(settings.capacity):g}"
+            )
         self._stages = np.arange(stages)  # (N,)
         self._lead = np.array(settings.lead_time)  # (N,)
         self.risk_period = np.cumsum(self._lead + 1)  # (N,) periods of demand that an order has to cover

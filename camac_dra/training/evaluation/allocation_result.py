@@ -67,6 +67,7 @@ class Comparison(ComparisonResult):
     savings: Savings | None = field(default=None, init=False)  # see `PricedComparison`
     action_mode: str | None = None  # of the trained agents
     audit: DataAudit = field(default_factory=DataAudit)
+    has_plain_queues: bool = True  # advice on capacities, weights and queue limits fits no other scenario
 
     @property
     def simple_rule(self) -> Row | None:
@@ -232,8 +233,20 @@ def _format_shares(measures: Mapping[str, float]) -> list[str]:
 
     The three percentages are rounded so that they add up to 100.
     """
-    lost, waiting = (round(100 * measures[name]) for name in ("lost_share", "waiting_share"))
+    _, lost, waiting = (round(100 * share) for share in _demand_shares(measures))
     return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
+
+
+def _demand_shares(measures: Mapping[str, float]) -> tuple[float, float, float]:
+    """Return the served, lost and waiting shares of the total demand of all episodes.
+
+    In a mean of each episode's shares, quiet days would hide the shortages of busy ones.
+    """
+    demanded = measures["demanded"]
+    if demanded <= 0.0:
+        return 1.0, 0.0, 0.0
+    served, lost = measures["served"] / demanded, measures["lost"] / demanded
+    return served, lost, max(1.0 - served - lost, 0.0)
 
 
 def notes(comparison: Comparison) -> str:
@@ -278,7 +291,7 @@ def describe_optimum(reference: Reference) -> str:
         return f"No optimum: {reference.unknown_because}"
     optimum = f"The optimum is {reference.optimum.mean():.4g} per episode"
     if reference.gap > _MAX_UNREPORTED_GAP:
-        return f"{optimum}, an upper bound that is at most {100 * reference.gap:.1f} % too high."
+        return f"{optimum}, an upper bound; the true one is at most {100 * reference.gap:.1f} % lower."
     return f"{optimum}."
 
 
@@ -303,31 +316,8 @@ def advice(comparison: Comparison) -> list[str]:
         return []
     baseline = comparison.rows[verdict.rival]
     if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
-        explanation = (
-            "Perhaps capacity was never scarce in the test period, for example because it was a weekend."
-            if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
-            else "Capacity was so scarce in the test period that no policy can do better."
-        )
-        explanation += (
-            " If capacities were guessed, put the real ones into environment.resource_limits and train again."
-        )
-        waited = baseline.measures.get("waited", 0.0)
-        if waited >= _MIN_WAIT and baseline.name in {rule.name for rule in PATIENCE_HEURISTICS}:
-            explanation = (
-                "Only the order of service matters here. Learning can pay off if the price varies: "
-                "see init --price."
-            )
-        elif waited >= _MIN_WAIT:
-            explanation = (
-                f"Work waited {waited:.1f} steps on average, but the order of service did not matter. If "
-                "all agents have equal weight and can wait indefinitely, any rule that leaves no capacity "
-                "idle is optimal. If some agents matter more or cannot wait, set environment.weights and "
-                "environment.backlog_limit."
-            )
-        return [
-            f"There is nothing to learn here: {baseline.name} does as well as perfect foresight.",
-            explanation,
-        ]
+        finding = f"There is nothing to learn here: {baseline.name} does as well as perfect foresight."
+        return [finding, _explain_optimal_rule(baseline)] if comparison.has_plain_queues else [finding]
     if verdict.outcome == "tie" and not verdict.is_inconclusive and (control := comparison.untrained_verdict):
         effect = "has matched the rule" if control.outcome == "win" else "is not shown to help"
         return [f"Training {effect}: untrained agents reach {format_result(comparison.rows[UNTRAINED])}."]
@@ -338,6 +328,30 @@ def advice(comparison: Comparison) -> list[str]:
         f"To beat the rule, train longer (training.num_episodes),{agreement_tip} try another "
         "model.type, or give agents more information (environment.observation_type).",
     ]
+
+
+def _explain_optimal_rule(rule: Row) -> str:
+    """Return the likely reason why a simple rule is optimal for plain queues, and a remedy."""
+    waited = rule.measures.get("waited", 0.0)
+    if waited >= _MIN_WAIT and rule.name in {each.name for each in PATIENCE_HEURISTICS}:
+        return (
+            "Only the order of service matters here. Learning can pay off if the price varies: "
+            "see init --price."
+        )
+    if waited >= _MIN_WAIT:
+        return (
+            f"Work waited {waited:.1f} steps on average, but the order of service did not matter. If "
+            "all agents have equal weight and can wait indefinitely, any rule that leaves no capacity "
+            "idle is optimal. If some agents matter more or cannot wait, set environment.weights and "
+            "environment.backlog_limit."
+        )
+    cause = (
+        "Perhaps capacity was never scarce in the test period, for example because it was a weekend."
+        if rule.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
+        else "Capacity was so scarce in the test period that no policy can do better."
+    )
+    remedy = "If capacities were guessed, put the real ones into environment.resource_limits and train again."
+    return f"{cause} {remedy}"
 
 
 def is_trained(row: Row) -> bool:
@@ -386,12 +400,9 @@ def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
     if row.figures:
         yield from ((f"{measures[name]:.4g}", name.replace("_", " ")) for name in row.figures[:3])
         return
-    for name, caption in (
-        ("served_share", "of the demand was served"),
-        ("lost_share", "was lost or late"),
-        ("waiting_share", "was still waiting at the end"),
-    ):
-        yield f"{100 * measures[name]:.0f} %", caption
+    captions = ("of the demand was served", "was lost or late", "was still waiting at the end")
+    for share, caption in zip(_demand_shares(measures), captions, strict=True):
+        yield f"{100 * share:.0f} %", caption
 
 
 def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:

@@ -50,7 +50,7 @@ class DataAudit:
 
     def caveats(self, *, trained: bool) -> Iterator[str]:
         """Yield the sentences that limit a result. Training data matter only to ``trained`` agents."""
-        if trained and self.num_trained_on is None:
+        if trained and self.num_played and self.num_trained_on is None:
             yield f"These {self.unit} may be training data: the training file is gone or has changed."
         if trained and self.num_trained_on:
             yield (
@@ -78,6 +78,10 @@ class DataAudit:
             "num_unplayed": self.num_unplayed,
             "num_trained_on": self.num_trained_on,
         }
+
+
+UNAUDITED = DataAudit(num_trained_on=None)
+"""The audit of a third-party environment, which may replay its training data whatever the seed."""
 
 
 def training_config(policy: object) -> Config | None:
@@ -151,12 +155,16 @@ def _build(problem: EnvironmentConfig, num_envs: int) -> Dynamics:
     return dynamics_class(problem)(problem, Constraints.from_config(problem), num_envs)
 
 
-def _played_keys(records: Records) -> Sequence[Hashable]:
-    return records.keys if records.played is None else list(compress(records.keys, records.played))
+def _played_keys(records: Records) -> list[tuple[Hashable, Hashable]]:
+    """Return the key and the alias of each played item."""
+    pairs = zip(records.keys, records.aliases or records.keys, strict=True)
+    return list(pairs if records.played is None else compress(pairs, records.played))
 
 
-def _count_trained_on(keys: Sequence[Hashable], training: Config, run: str | None) -> int | None:
-    """Return how many ``keys`` are in the training data, or None if their file has changed."""
+def _count_trained_on(
+    played: Sequence[tuple[Hashable, Hashable]], training: Config, run: str | None
+) -> int | None:
+    """Return how many ``played`` items are in the training data, or None if their file has changed."""
     from camac_dra.training.persistence.run_directory import find_run_directory, recorded_data
 
     if (records := _build(training.environment, 1).data_records()) is None:
@@ -165,9 +173,10 @@ def _count_trained_on(keys: Sequence[Hashable], training: Config, run: str | Non
         digest = data_digests(training).get(records.path)
         if recorded_data(folder).get(records.path, digest) != digest:
             return None
-    known = set(records.keys)
-    min_run = min(records.min_run, len(keys), len(known))
-    lengths = (len(list(group)) for is_known, group in groupby(key in known for key in keys) if is_known)
+    keys, aliases = set(records.keys), set(records.aliases or ())
+    min_run = min(records.min_run, len(played), len(keys))
+    runs = groupby(key in keys or alias in aliases for key, alias in played)
+    lengths = (len(list(group)) for is_known, group in runs if is_known)
     return sum(length for length in lengths if length >= min_run)
 
 

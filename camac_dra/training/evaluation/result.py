@@ -8,7 +8,7 @@ from typing import Any
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.held_out import DataAudit
+from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.utils.reporting.page import Page
 from camac_dra.utils.reporting.progress import make_result_table
@@ -26,7 +26,7 @@ class ComparisonResult(ABC):
 
     num_episodes: int
     seed: int
-    audit: DataAudit = DataAudit()
+    audit: DataAudit = UNAUDITED
 
     @property
     @abstractmethod

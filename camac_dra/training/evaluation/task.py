@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
-from camac_dra.training.evaluation.held_out import DataAudit
+from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -115,8 +115,8 @@ class Task(ABC):
         """Return the phrase that follows ``Comparing with``."""
 
     def audit(self) -> DataAudit:
-        """Return the audit of the test episodes. By default, their seed makes them held out."""
-        return DataAudit()
+        """Return the audit of the test episodes. By default, their data are unknown."""
+        return UNAUDITED
 
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the title of the final comparison's progress."""

@@ -25,6 +25,7 @@ from typing import Any
 from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
+from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
@@ -145,7 +146,7 @@ def grid(
     incompatible = []
     for scenario in scenarios:
         place = {"training.output_dir": str((folder / RUNS).resolve())}
-        base = build_config(scenario, {**overrides, **place}, size)
+        base = _fitted_config(scenario, {**overrides, **place}, size)
         name = Path(scenario).stem
         check_training_setup(base, gpu_elsewhere=on_cluster)
         compatible = []
@@ -199,7 +200,12 @@ def _with_algorithm(
         "model": {**defaults.get("model", {}), "type": algorithm},
         "training": {**defaults.get("training", {}), **kept},
     }
-    return build_config(scenario, {**others, **overrides}, size)
+    return _fitted_config(scenario, {**others, **overrides}, size)
+
+
+def _fitted_config(scenario: str, overrides: Mapping[str, Any], size: str | None) -> Config:
+    """Return a scenario's configuration, with episodes that hold its data."""
+    return make_room_for_data(build_config(scenario, overrides, size), overrides, trains=True)
 
 
 def execute_runs(

@@ -61,6 +61,7 @@ class If(Enum):
     FRAGMENTS = "model.type", "is not", lambda: algorithms_without("fragments")
     MARKET = "model.type", "is", "market"
     NOT_FORECAST = "model.bidding", "is not", "forecast"
+    READS_REWARDS = "model.bidding", "is not", "forecast", "slack"
     NOT_EVOLUTION = "model.type", "is not", "evolution"
     EVOLUTION = "model.type", "is", "evolution"
     DQN = "learns", "is", lambda: algorithms_with("q_learning")

@@ -175,6 +175,7 @@ class TrainingConfig(Section):
         True,
         "Clip a training reward that is over 100 times as large as all others, until such rewards recur. Set "
         "it to false if rare huge rewards are real. Validation and tests never clip.",
+        If.READS_REWARDS,
         resumable=True,
     )
     normalize_observations: bool = setting(

@@ -14,6 +14,7 @@ import yaml
 
 from camac_dra.cli.data import with_data
 from camac_dra.environment.oracle import record_episodes, solve_oracle
+from camac_dra.environment.scenarios.smart_grid.session_table import read_whole_stays
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.run import main
@@ -21,23 +22,19 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError
+from tests.recipes import Recipe
 from tests.tables.test_workbook import a_workbook
 
 HEADER = "station_id,arrival,departure,amount,estimated_departure"
 CALIFORNIA = "America/Los_Angeles"
 SESSIONS = "environment.dynamics.sessions"
+RECIPE = Recipe("docs/scenarios/smart_grid.md", "Your own site")
 
 
 @pytest.fixture(autouse=True)
 def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     warn_once.cache_clear()
-
-
-def recipe(root: Path, language: str) -> str:
-    """Return a code block of the manual's section "Your own site"."""
-    page = (root / "docs/scenarios/smart_grid.md").read_text(encoding="utf-8")
-    return re.findall(rf"```{language}\n(.*?)```", page.partition("## Your own site")[2], re.DOTALL)[0]
 
 
 def site(*rows: str, **sessions: Any) -> dict[str, Any]:
@@ -72,8 +69,8 @@ def garage() -> None:
 
 
 @pytest.mark.usefixtures("garage")
-def test_the_manuals_site_delivers_what_its_limits_allow(root: Path) -> None:
-    config = with_data(build_config(yaml.safe_load(recipe(root, "yaml"))), "sessions.csv", {}, trains=True)
+def test_the_manuals_site_delivers_what_its_limits_allow() -> None:
+    config = with_data(build_config(yaml.safe_load(RECIPE.block("yaml"))), "sessions.csv", {}, trains=True)
     result = evaluate(make_heuristic("greedy", config), config.environment.held_out(), 1, 0).means()
     # Panel a gives 20 kW for two hours, b1 gets 22 kW for one, and b2 is filled overnight.
     assert result["served_share"] == pytest.approx((40 + 22 + 90) / 200)
@@ -81,10 +78,10 @@ def test_the_manuals_site_delivers_what_its_limits_allow(root: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("garage")
-def test_the_manuals_command_trains_and_evaluates(root: Path) -> None:
+def test_the_manuals_command_trains_and_evaluates() -> None:
     brief = ["--training.num_episodes", "2", "--training.total_envs", "2", "--training.name", "own"]
     brief += [f"--{SESSIONS}.slot_minutes", "60"]
-    assert main([*shlex.split(recipe(root, "bash"))[3:], *brief]) == 0
+    assert main([*shlex.split(RECIPE.block("bash"))[3:], *brief]) == 0
     assert json.loads(Path("runs/own/comparison.json").read_text())["held_out"]
     again = ["--checkpoint", "runs/own", "--data", "sessions.csv", "--heuristics", "greedy"]
     assert main(["evaluate", *again, "--json", "all.json"]) == 0
@@ -104,6 +101,44 @@ def test_data_replace_the_shipped_site(trains: bool) -> None:
     assert config.value_at(f"{SESSIONS}.end") == ("2024-03-15" if trains else None)
     result = evaluate(make_heuristic("own_plan", config), problem, 1, 0).means()
     assert (result["served_share"], result["cost"]) == pytest.approx(((40 + 20 + 90) / 200, 0.0))
+
+
+@pytest.mark.parametrize("size", [None, "full", "tariff"])
+def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
+    site(*(f"s{n},2024-03-04 08:00,2024-03-04 16:00,80" for n in range(40)))
+    config = with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
+    assert config.environment.capacities == {"power": pytest.approx(400.0, abs=1.0)}
+
+
+def test_plans_wait_for_a_cheap_tariff_if_this_sites_drivers_are_punctual() -> None:
+    days = pd.date_range("2024-03-01", periods=40).strftime("%Y-%m-%d")
+    site(*(f"a,{day} 08:00,{day} 17:00,5,{day} 17:00" for day in days))
+    overrides = {f"{SESSIONS}.tariff": {0: 0.3, 12: 0.05, 14: 0.3}}
+    config = with_data(build_config("smart_grid", overrides), "sessions.csv", overrides, trains=True)
+    assert config.value_at(f"{SESSIONS}.plan.stay") == pytest.approx(1.0 - 1.0 / (30 * 108 + 2))
+    planned, at_once = (
+        evaluate(make_heuristic(rule, config), config.environment.held_out(), 1, 0).means()
+        for rule in ("own_plan", "greedy")
+    )
+    assert planned["served_share"] == pytest.approx(1.0)
+    assert planned["cost"] == pytest.approx(at_once["cost"] / 6)
+
+
+def test_caltechs_risk_of_early_departures_is_the_estimated_one() -> None:
+    config = build_config("smart_grid")
+    hazard = read_whole_stays(config.environment).departure_hazard()
+    assert 1.0 - hazard == pytest.approx(config.value_at(f"{SESSIONS}.plan.stay"), abs=1e-3)
+
+
+def test_a_busy_day_counts_by_its_demand_and_a_low_station_limit_is_named(
+    capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
+) -> None:
+    site("a,2024-03-04 08:00,2024-03-04 10:00,10", "a,2024-03-05 08:00,2024-03-05 10:00,90")
+    command = "evaluate --scenario smart_grid --data sessions.csv --policy greedy --heuristics none"
+    assert main([*command.split(), "--environment.constraints.agent_limits.power", "10"]) == 0
+    screen = " ".join(" ".join(capsys.readouterr()).split())
+    assert " 30 % 70 % 0 % " in screen
+    assert "agent_limits: 70% of the demand" in caplog.text
 
 
 def test_sessions_that_are_cut_off_or_left_out_are_reported(caplog: pytest.LogCaptureFixture) -> None:

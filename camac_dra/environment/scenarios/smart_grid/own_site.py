@@ -55,10 +55,13 @@ def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: 
     config = _with_values(config, {target: path, f"{_TEST}.sessions": path}, fixed)
     if not trains:
         config = _with_values(config, {f"{_TEST}.start": None, f"{_TEST}.end": None}, fixed)
-    if is_shipped_site and not path.startswith(BUILTIN):
+    replaces_site = is_shipped_site and not path.startswith(BUILTIN)
+    if replaces_site:
         config = _replace_shipped_site(config, fixed, trains=trains)
     if trains and config.value_at(f"{_TEST}.sessions") == path:
         config = _hold_out_last_days(config)
+    if replaces_site:
+        config = _fit_plans(config, fixed, trains=trains)
     for setting, rule in config.contradictions():
         raise ConfigurationError(f"{setting}: {rule}")
     table = read_whole_stays(config.environment.held_out())
@@ -82,9 +85,8 @@ def _is_among(path: str, settings: Collection[str]) -> bool:
 
 def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: bool) -> Config:
     """Replace each setting that still describes Caltech's garage."""
-    shipped = build_config("smart_grid")
     paths = [*_NEUTRAL, _SITE_LIMIT, _STATION_LIMIT, "environment.max_episode_length"]
-    kept = [*fixed, *(path for path in paths if config.value_at(path) != shipped.value_at(path))]
+    kept = [*fixed, *_changed_settings(config, paths)]
     config = _with_values(config, _NEUTRAL, kept)
     problem = config.environment if trains else config.environment.held_out()
     sessions = problem.dynamics.sessions
@@ -96,7 +98,7 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
         "environment.max_episode_length": max(slots_per_day(sessions), int(table.last.max())),
     }
     site, station = _peak_power(table)
-    station = max(station, shipped.value_at(f"{_STATION_LIMIT}.power"))
+    station = max(station, build_config("smart_grid").value_at(f"{_STATION_LIMIT}.power"))
     for path, subject, power in ((_SITE_LIMIT, "the site", site), (_STATION_LIMIT, "a station", station)):
         if not _is_among(path, kept):
             sizes[path] = {"power": float(math.ceil(max(power, station)))}
@@ -112,6 +114,26 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
             "panels and emission forecasts. Train with --data to get agents for this site"
         )
     return _with_values(config, sizes, kept)
+
+
+def _changed_settings(config: Config, paths: Collection[str]) -> list[str]:
+    """Return the ``paths`` whose values describe neither of the sizes of Caltech's garage."""
+    sizes = [build_config("smart_grid", {}, size) for size in (None, "full")]
+    return [path for path in paths if all(config.value_at(path) != size.value_at(path) for size in sizes)]
+
+
+def _fit_plans(config: Config, fixed: Collection[str], *, trains: bool) -> Config:
+    """Replace the risk that Caltech's drivers leave early with this site's, without using held-out days."""
+    table = read_whole_stays(config.environment if trains else config.environment.held_out())
+    stay, choices = f"{SECTION}.plan.stay", f"{SECTION}.plan.choices"
+    if not np.isfinite(table.announced).any() or _changed_settings(config, [stay, choices]):
+        return config
+    exponent = math.log1p(-table.departure_hazard()) / math.log(config.value_at(stay))
+    fitted = {
+        stay: config.value_at(stay) ** exponent,
+        choices: [choice**exponent for choice in config.value_at(choices)],
+    }
+    return _with_values(config, fitted, fixed)
 
 
 def _peak_power(table: SessionTable) -> tuple[float, float]:

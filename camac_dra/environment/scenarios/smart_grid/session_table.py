@@ -67,6 +67,16 @@ class SessionTable:
         np.subtract.at(changes, (self.episode, self.last), values)
         return changes.cumsum(axis=1)[:, :-1]
 
+    def departure_hazard(self) -> float:
+        """Return the probability per slot that a session ends before its announced departure.
+
+        One further departure is assumed, so that a few punctual sessions do not make waiting look safe.
+        """
+        announced = np.isfinite(self.announced)
+        num_early = np.count_nonzero(announced & (self.last < np.floor(self.announced)))
+        slots_at_risk = (np.minimum(self.last, self.announced) - self.first).clip(min=0.0)[announced].sum()
+        return float((num_early + 1.0) / (slots_at_risk + num_early + 2.0))
+
     def kept(self) -> np.ndarray:
         """Return an estimate for each day (D,) of the ratio of a session's actual stay to its announced stay.
 

@@ -32,6 +32,7 @@ from camac_dra.utils.schema.traces import SessionsConfig
 
 _UNIT_HOURS = 4.0  # scales features in hours to order one
 _MAX_UNPROFITABLE_SHARE = 0.2  # of the occupied slots; more suggests prices in another unit
+_MAX_UNSERVABLE_SHARE = 0.05  # of the demand; more suggests the limit of another kind of station
 _TIE_TOLERANCE = 1e-9  # tolerance for ties between gains; the earlier step wins
 
 
@@ -185,9 +186,18 @@ class SessionsDynamics(Queues):
             self._prices[day] += self.tariff(steps + shift.reshape(steps.shape)) - self.tariff(steps)
 
     def _warn_of_distortions(self, occupied: np.ndarray) -> None:
-        """Warn of sessions that are not played in full, and of prices at which serving does not pay."""
-        for note in self.table.notes:
+        """Warn of sessions that cannot be served in full, and of prices at which serving does not pay."""
+        table = self.table
+        for note in table.notes:
             warn_once(f"{self.settings.sessions}: {note}")
+        servable = self.constraints.agent_limit[table.agent] * (table.last - table.first)[:, None]  # (J, R)
+        excess = np.maximum(table.amount - servable, 0.0).sum()
+        if excess > _MAX_UNSERVABLE_SHARE * table.amount.sum():
+            warn_once(
+                f"environment.constraints.agent_limits: {excess / table.amount.sum():.0%} of the demand in "
+                f"{self.settings.sessions} is more than a station can deliver during the stay, so every "
+                "policy loses it. Check that these are the stations' real limits"
+            )
         prices = (self._prices[:, :-1, 0] + self.tariff(np.arange(self.episode_length)))[occupied]
         value = self.problem.mean_weight * (1.0 + self.problem.loss_cost)
         if (share := np.mean(prices > value)) > _MAX_UNPROFITABLE_SHARE:
@@ -226,13 +236,15 @@ class SessionsDynamics(Queues):
         return super().begin(rng, episode)
 
     def data_records(self) -> Records:
-        """Return the sessions, each identified by its station and its arrival in Unix time."""
+        """Return the sessions, each identified by its station and its arrival, in Unix or local time."""
         table = self.table
         stations = np.array(table.stations)[table.agent].tolist()
         midnights = np.array([midnight.timestamp() for midnight in table.midnights])
-        seconds = np.round(midnights[table.episode] + 3600.0 * self.slot_hours * table.arrival).tolist()
-        keys = list(zip(stations, seconds, strict=True))
-        return Records("sessions", self.settings.sessions, keys, np.isin(table.episode, self.days))
+        unix = np.round(midnights[table.episode] + 3600.0 * self.slot_hours * table.arrival)
+        local = np.round(wall_clock(unix, table.midnights.tz))
+        keys, aliases = (list(zip(stations, times.tolist(), strict=True)) for times in (unix, local))
+        played = np.isin(table.episode, self.days)
+        return Records("sessions", self.settings.sessions, keys, played, aliases=aliases)
 
     def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
         """Return the recorded events of step ``time``, such as arrivals, departures and prices."""

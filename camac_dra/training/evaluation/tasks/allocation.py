@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.coordination.agreement import make_agreement
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
@@ -116,7 +117,7 @@ class AllocationTask(Task):
         results += [result for result in baselines.results if result.name != policy.name]
         if has_untrained:
             begin_stage(UNTRAINED)
-            # Programs may read the rows by position, and only agents that forecast had this one in b4bb84f.
+            # Programs may read the rows by position, and expect this one early only for agents that forecast.
             index = num_variants if getattr(policy, "forecasts", False) else len(results)
             results.insert(index, policy_result(PolicyJob(untrained=True), policy, self.config, background))
         audit = audit_comparison(self.config, policy, run)
@@ -125,7 +126,15 @@ class AllocationTask(Task):
         left_out |= baselines.left_out
         played = len(results[0].efficiency)
         return self._comparison_factory(results, baselines)(
-            rows, baselines.reference, played, seed, left_out, run, action_mode=mode, audit=audit
+            rows,
+            baselines.reference,
+            played,
+            seed,
+            left_out,
+            run,
+            action_mode=mode,
+            audit=audit,
+            has_plain_queues=dynamics_class(self.config.environment).has_patience,
         )
 
     def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
