@@ -133,7 +133,12 @@ def _deploy_unit(resources: Collection[str], notes: list[str]) -> str | None:
     """Return the ``--unit`` with which ``deploy`` weighs jobs as the plan does, and note any difference."""
     for unit, pattern in _UNIT_NAMES.items():
         if names := [name for name in resources if re.search(pattern, name, re.IGNORECASE)]:
-            if len(resources) > 1:
+            if len(names) > 1:
+                notes.append(
+                    f"deploy counts all {unit.upper()}s as one pool, so its saving may differ from those "
+                    f"for the separate pools {abridge(names)}."
+                )
+            elif len(resources) > 1:
                 notes.append(f"deploy weighs jobs by one unit, so expect the saving for {abridge(names)}.")
             return unit
     notes.append(

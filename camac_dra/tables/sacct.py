@@ -15,6 +15,7 @@ from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.durations import in_seconds
 from camac_dra.tables.inference.sums import is_multiple
 from camac_dra.tables.inference.time_columns import number_as_date
+from camac_dra.tables.io.gres import count_gpus
 from camac_dra.tables.options import NONE, ROWS, Columns
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
@@ -30,6 +31,8 @@ _GPUS = (
     "ReqTRES gres/gpu",
     "ReqTRES gres/gpu:.+",
     r"\w*GPUs?",
+    "AllocGRES gpu",
+    "ReqGRES gpu",
 )
 _MAX_OVERRUN = 2.0  # times the time limit, beyond which a derived runtime is not credible
 
@@ -40,6 +43,7 @@ def with_sacct_roles(table: Table, columns: Columns) -> Table:
     Raises:
         TraceError: the runtimes would be wrong.
     """
+    table = _with_gres_counted(table, columns)
     if columns.amount == ROWS or (runtime := _runtime(table)) is None or not runtime.values.any():
         return table
     ran = runtime.rows() != 0.0
@@ -56,6 +60,22 @@ def with_sacct_roles(table: Table, columns: Columns) -> Table:
     if amounts and columns.resource in (None, NONE):
         roles["amount"] = "held:" + ",".join(one.name for one in amounts)
     return replace(table, roles=roles)
+
+
+def _with_gres_counted(table: Table, columns: Columns) -> Table:
+    """Replace the older fields with cells such as gpu:a100:2 by numbers of GPUs, unless others give those."""
+    has_gpus = bool(_find(table, *_GPUS))
+    selected = (columns.agent, columns.resource, columns.kind)
+    kept = list[Column]()
+    for column in table.columns:
+        if column.name not in ("AllocGRES", "ReqGRES") or column.name in selected:
+            kept.append(column)
+        elif any(text.endswith("+") for text in column.names()):
+            table.notes.append(f"{column.name!r} is truncated: left out. Export the jobs with --parsable2.")
+        elif not has_gpus:
+            gpus = column.rows(np.array([count_gpus(text) for text in column.names()], float))
+            kept.append(numeric_column(f"{column.name} gpu", np.nan_to_num(gpus)))
+    return replace(table, columns=kept)
 
 
 def _resources(table: Table, cpus: list[Column]) -> list[Column]:

@@ -230,3 +230,11 @@ def test_next_step_weighs_jobs_as_the_plan_did(capsys, options, unit, jobs):
     [holding] = [results for name, results in plan(*options).items() if unit in name]
     assert sum(row["jobs"] for row in holding["by_runtime"]) == jobs
     assert f"--unit {unit} --shadow" in printed(capsys)
+
+
+def test_pools_by_gpu_type_come_with_a_note_that_deploy_has_one(capsys):
+    sizes = ["cpu=8,gres/gpu:a100=2"] * 4 + ["cpu=4,gres/gpu:v100=1"] * 3
+    log = {"Account": list("abababa"), "Submit": DAYS, "Elapsed": "02:00:00", "AllocTRES": sizes}
+    pd.DataFrame(log).to_csv("jobs.csv", sep="|", index=False)
+    assert plan().keys() >= {"AllocTRES gres/gpu:a100", "AllocTRES gres/gpu:v100"}
+    assert "deploy counts all GPUs as one pool" in printed(capsys)

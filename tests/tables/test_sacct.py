@@ -222,3 +222,17 @@ def test_regular_jobs_of_other_schedulers_are_selected_as_jobs(tmp_path, fields)
 def test_whole_nodes_stand_for_their_cpus(tmp_path):
     rows = [row | {"NNodes": str(n), "AllocCPUS": str(32 * n)} for n, row in enumerate(USUAL, 1)]
     assert read(tmp_path, rows, "Account,Submit,Elapsed,AllocCPUS,NNodes").resources == ["NNodes"]
+
+
+@pytest.mark.parametrize("field", ["AllocGRES", "ReqGRES"])
+def test_the_older_gres_fields_count_gpus(tmp_path, field):
+    cells = ["gpu:a100:2", "gpu:v100:1,mps:50", "gpu:4", ""]
+    rows = [row | {field: cells[index % 4]} for index, row in enumerate(USUAL)]
+    fields = f"Account,Submit,Elapsed,AllocCPUS,{field}"
+    assert unit_hours(read(tmp_path, rows, fields)) == {"AllocCPUS": 960, f"{field} gpu": 30 * 7 * 2}
+    assert unit_hours(read(tmp_path, rows, fields, amount="AllocCPUS")) == {"AllocCPUS": 960}
+    assert "gpu:4" in read(tmp_path, rows[:-1:2], fields, resource=field, amount="AllocCPUS").resources
+    rows[0][field] = "gpu:a100+"
+    truncated = read(tmp_path, rows, fields)
+    assert truncated.resources == ["AllocCPUS"]
+    assert any("--parsable2" in note for note in truncated.notes)

@@ -16,9 +16,9 @@ import time
 from collections.abc import Sequence
 from contextlib import suppress
 
-from camac_dra.deployment.plants.gres import count_gpus
 from camac_dra.deployment.plants.scheduler import CPUS, GPUS, RELEASABLE, Job, Listing
 from camac_dra.deployment.plants.squeue import collect_jobs, parse_rows, row_format
+from camac_dra.tables.io.gres import count_gpus
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, PlantError
 

@@ -8,9 +8,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from camac_dra.deployment.plants.gres import count_gpus
 from camac_dra.deployment.plants.scheduler import CPUS, GPUS, RELEASABLE, Job, JobState
 from camac_dra.holding.jobs import NO_LIMIT
+from camac_dra.tables.io.gres import count_gpus
 from camac_dra.utils.errors import PlantError
 
 MARK = "can-wait"
