@@ -12,6 +12,7 @@ from datetime import UTC, datetime
 import pytest
 import yaml
 
+from camac_dra.deployment.holding.history import History
 from camac_dra.deployment.plants import http_client
 from camac_dra.deployment.plants.kubernetes import api, jobs, suspension
 from camac_dra.deployment.plants.kubernetes.jobs import KubernetesScheduler
@@ -128,6 +129,37 @@ def test_job_is_held_queued_running_and_finished(scheduler, team):
     assert done.start == min(running.start, done.end)
 
 
+def test_job_that_is_suspended_again_keeps_its_deadline_and_counts_once(scheduler, team):
+    history = History()
+
+    def poll() -> Job:
+        listing = scheduler.read()
+        history.add_listing(listing, time.time())
+        return next(job for job in listing.jobs if job.team == team.name)
+
+    submit(team, "train")
+    held = poll()
+    assert scheduler.release([held]) == {}
+    history.add_release(held, time.time(), shadow=False)
+    for _ in range(2):  # before its start, and while it runs
+        team.patch("jobs/train", SUSPEND)
+        eventually(lambda: not team.get("jobs/train")["status"].get("active"))
+        assert poll().state is JobState.PAUSED
+        time.sleep(2)
+        team.patch("jobs/train", {"spec": {"suspend": False}})
+        await_status(team, "train", "active")
+        start(team, "train")
+        await_status(team, "train", "ready")
+        assert poll().state is JobState.RUNNING
+        time.sleep(2)
+    finish(team, "train")
+    await_status(team, "train", "completionTime")
+    poll()
+    (done,) = history.finished[history.finished["deadline"] == held.deadline]
+    assert done["submit"] == held.submit
+    assert done["end"] < time.time() - 2
+
+
 def submit_jobs_of_others(scheduler: KubernetesScheduler, team: Team) -> None:
     """Create Jobs that would be overdue if they were held."""
     submit(team, "paused-after-release", "0s")
@@ -177,7 +209,9 @@ def test_overdue_jobs_are_resumed_and_nothing_else_changes(resumer, scheduler, t
         expected[name]["suspend"] = False
         expected[name]["labels"][suspension.RESUMED] = "true"
     if resumer == "deploy":
-        listed = read(scheduler, team)
+        listed = {
+            name: job for name, job in read(scheduler, team).items() if job.state is not JobState.PAUSED
+        }
         assert listed.keys() & others == {"patient", "running"}
         assert scheduler.release([listed["running"]]).keys() == {listed["running"].id}
         assert scheduler.release([job for job in listed.values() if job.deadline <= time.time()]) == {}

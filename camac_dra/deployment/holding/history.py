@@ -60,6 +60,8 @@ class History:
     finished: np.ndarray = field(default_factory=lambda: np.empty(0, RECORD))
     prices: dict[float, float] = field(default_factory=dict)  # by the start of the hour
     unit: str | None = None  # of all sizes; None if the history is new, or an earlier version saved it
+    overdue: dict[str, int] = field(default_factory=dict)  # tasks that wait past their deadline, by job id
+    abandoned: int = 0  # overdue tasks that then left the queue without being seen to run
 
     def add_listing(self, listing: Listing, now: float) -> list[Record]:
         """Update the jobs, and return those that have ended. One that vanished ran until it was last seen."""
@@ -73,6 +75,7 @@ class History:
         ]
         recent = self.finished[self.finished["end"] > now - MAX_AGE]
         self.finished = np.append(recent, np.array(ended, RECORD))[-MAX_FINISHED:]
+        self._count_overdue(listing, listed, now)
         self.listed = listed
         self.capacity = listing.capacity
         self.since = min(self.since, now)
@@ -100,10 +103,11 @@ class History:
     def save(self, path: Path, owner: str) -> None:
         """Write the history atomically. ``owner`` identifies the deployments that may continue it."""
         names = {"owner": owner, "unit": self.unit, "ids": list(self.listed)}
+        counts = {"overdue": self.overdue, "abandoned": self.abandoned}
         buffer = io.BytesIO()
         np.savez(
             buffer,
-            names=json.dumps(names).encode(),
+            names=json.dumps(names | counts).encode(),
             scalars=[self.since, self.time, self.capacity],
             listed=np.array(list(self.listed.values()), RECORD),
             finished=self.finished,
@@ -123,6 +127,7 @@ class History:
                 listed = dict(zip(names["ids"], map(Record._make, arrays["listed"].tolist()), strict=True))
                 history = cls(since, time, capacity, listed, arrays["finished"], dict(arrays["prices"]))
                 history.unit = names.get("unit")
+                history.overdue, history.abandoned = names.get("overdue", {}), names.get("abandoned", 0)
         except Exception as error:  # noqa: BLE001 - a damaged archive can raise anything
             raise ConfigurationError(
                 f"--log: {path}: cannot be read ({error}). Delete it to start afresh"
@@ -132,6 +137,20 @@ class History:
                 f"--log: {path.parent}: was written with another --plant, --shadow or unit. Use a new folder"
             )
         return history
+
+    def _count_overdue(self, listing: Listing, listed: Mapping[str, Record], now: float) -> None:
+        """Count the marked jobs that missed their deadline without starting, which `finished` cannot show."""
+        self.abandoned += sum(
+            tasks
+            for key, tasks in self.overdue.items()
+            if key not in listed or listed[key].end <= listed[key].start < math.inf
+        )
+        waiting = {key: record for key, record in listed.items() if record.size and record.start == math.inf}
+        self.overdue = {
+            job.id: job.tasks
+            for job in listing.jobs
+            if (record := waiting.get(job.id)) and record.submit < record.deadline < now
+        }
 
     def _record(self, job: Job, now: float) -> Record | None:
         """Return a listed job's record, with the times from its previous record or its array's."""

@@ -79,9 +79,12 @@ class Report:
     problems: Counter[str] = field(default_factory=Counter)
     effect: Effect | None = None  # None until a job has finished
     since: datetime | None = None  # the end of the first job that counts
+    overdue: int = 0  # marked jobs that still wait past their deadline
+    abandoned: int = 0  # those that then left the queue without running
 
     def update(self, history: History) -> None:
         """Measure the effect on the jobs that have finished since the history began."""
+        self.overdue, self.abandoned = sum(history.overdue.values()), history.abandoned
         jobs = history.finished[history.finished["end"] > history.since]
         if len(jobs):
             self.effect = measure(jobs, history)
@@ -104,6 +107,8 @@ class Report:
             "added_wait_seconds": effect and effect.added_wait,
             "on_time_before": effect and effect.on_time_before,
             "on_time_after": effect and effect.on_time_after,
+            "overdue_jobs": self.overdue,
+            "abandoned_jobs": self.abandoned,
         }
 
     def text(self) -> str:
@@ -149,5 +154,12 @@ class Report:
         return f"This run {verb} {count:,} {'job' if count == 1 else 'jobs'}."
 
     def _cautions(self) -> list[str]:
-        problems = [f"Problem in {count:,} of the polls: {text}" for text, count in self.problems.items()]
-        return [SHADOW_NOTE, *problems] if self.shadow else problems
+        cautions = [SHADOW_NOTE] if self.shadow else []
+        if self.overdue or self.abandoned:
+            cautions.append(
+                "The figures cover only finished jobs. Other marked jobs missed their deadline: "
+                f"{self.overdue:,} still waiting, and {self.abandoned:,} cancelled or never seen to run."
+            )
+        return cautions + [
+            f"Problem in {count:,} of the polls: {text}" for text, count in self.problems.items()
+        ]

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import math
 import time
 from contextlib import closing, nullcontext
 from dataclasses import replace
+from datetime import UTC, datetime
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +14,10 @@ import pytest
 from camac_dra.deployment.holding import deploy
 from camac_dra.deployment.holding.controller import NO_GPUS, Controller
 from camac_dra.deployment.holding.history import History
+from camac_dra.deployment.holding.report import Report
+from camac_dra.deployment.plants.kubernetes import jobs as kubernetes_jobs
 from camac_dra.deployment.plants.kubernetes.jobs import CRONJOB, KubernetesScheduler
+from camac_dra.deployment.plants.kubernetes.suspension import PATIENCE, RESUMED
 from camac_dra.deployment.plants.scheduler import CPUS, GPUS, JobState, Listing
 from camac_dra.deployment.plants.squeue import collect_jobs
 from camac_dra.tables.prices.options import PriceOptions
@@ -68,6 +73,71 @@ def test_a_suspended_job_counts_once_with_its_elapsed_time():
     ended = running | {"State": "COMPLETED", "EndTime": stamp(9), "TimeUsed": "2:00:00"}
     history = follow({4: running, 5: {"State": "SUSPENDED"}, 9: ended})
     assert history.finished[["submit", "start", "end"]].tolist() == [(at(0), at(3), at(5))]
+
+
+@pytest.mark.parametrize(
+    ("changes", "overdue", "abandoned"),
+    [
+        ({11: {}}, 0, 0),
+        ({11: {}, 13: {"State": "CANCELLED"}}, 0, 0),
+        ({13: {}, 14: {}}, 1, 0),
+        ({13: {"Reason": "PartitionDown"}}, 1, 0),
+        ({13: {}, 14: {"State": "CANCELLED"}, 15: {"State": "CANCELLED"}}, 0, 1),
+        ({13: {}, 14: {"State": "RUNNING", "StartTime": stamp(14)}}, 0, 0),
+    ],
+)
+def test_jobs_that_miss_their_deadline_without_starting_are_reported(changes, overdue, abandoned):
+    report = Report(False, 0.5, "")
+    report.update(follow(changes))
+    assert report.to_dict().items() >= {"overdue_jobs": overdue, "abandoned_jobs": abandoned}.items()
+    for text in (report.text(), report.page().text()):
+        assert ("missed their deadline" in " ".join(text.split())) == bool(overdue or abandoned)
+
+
+def test_overdue_tasks_are_counted_across_restarts_unless_they_are_unmarked(tmp_path):
+    array = held_job("a", state=JobState.QUEUED, tasks=3)
+    unmarked = held_job("b", state=JobState.QUEUED, deadline=math.inf)
+    for hour, jobs, counts in [(13, [array, unmarked], (3, 0)), (14, [], (0, 3)), (15, [], (0, 3))]:
+        history = History.load(tmp_path / "history", "me")
+        history.add_listing(Listing(jobs, 8), at(hour))
+        history.save(tmp_path / "history", "me")
+        assert (results(history)["overdue_jobs"], results(history)["abandoned_jobs"]) == counts
+
+
+@pytest.mark.parametrize(
+    ("stages", "runs", "on_time"),
+    [
+        ("QSSSSSSSSSSSSSRRC", [(14, 16)], 0.0),
+        ("QRRRSSSSSSSSSSRRC", [(1, 6)], 1.0),
+        ("QRRRSSSSSSSSSS--", [(1, 4)], 1.0),
+    ],
+)
+def test_a_suspended_kubernetes_job_counts_once_with_its_elapsed_time(monkeypatch, stages, runs, on_time):
+    """Each letter is an hour: queued, suspended, running, complete, or deleted."""
+
+    def date(hour):
+        return datetime.fromtimestamp(at(hour), UTC).isoformat()
+
+    def answer(request):
+        meta = {"namespace": "maps", "name": "run", "uid": "a", "generation": 2, "creationTimestamp": date(0)}
+        meta["labels"] = {PATIENCE: "12h", RESUMED: "true"}
+        status = {"startTime": date(hour), "ready": 1} if stage == "R" else {}
+        if stage == "C":
+            status["conditions"] = [{"type": "Complete", "status": "True", "lastTransitionTime": date(hour)}]
+        spec = {"suspend": stage == "S", "template": {"spec": {"containers": []}}}
+        is_listed = "/jobs" in request.path and stage != "-"
+        items = [{"metadata": meta, "spec": spec, "status": status}] if is_listed else []
+        code = 404 if "/cronjobs" in request.path else 200
+        request.reply({"metadata": {"resourceVersion": "1"}, "items": items}, code)
+
+    history, hour, stage = History(), 0, "Q"
+    monkeypatch.setattr(kubernetes_jobs, "time", Mock(time=lambda: at(hour)))
+    with serving(answer) as url, closing(KubernetesScheduler(url, shadow=True)) as scheduler:
+        for hour in range(len(stages)):
+            stage = stages[hour]
+            history.add_listing(scheduler.read(), at(hour))
+    assert history.finished[["start", "end"]].tolist() == [(at(start), at(end)) for start, end in runs]
+    assert results(history)["on_time_after"] == on_time
 
 
 def test_a_pause_during_the_hold_is_no_added_wait():

@@ -7,6 +7,7 @@ import logging
 import math
 import time
 from collections.abc import Sequence
+from dataclasses import replace
 
 from camac_dra.deployment.plants.kubernetes import suspension
 from camac_dra.deployment.plants.kubernetes.api import PAGE, Api, Object, in_parallel, path_of
@@ -56,6 +57,7 @@ class KubernetesScheduler:
         self._read_time = -math.inf
         self._jobs: dict[str, Job] = {}  # of the last read, by uid
         self._patches: dict[str, list[Object]] = {}  # for the held ones
+        self._paused: dict[str, float] = {}  # seconds for which Jobs were suspended after their start
 
     def read(self) -> Listing:
         """List the Jobs in one request. If only a paged list succeeds, use pages from then on."""
@@ -101,10 +103,23 @@ class KubernetesScheduler:
                 patches[job.id] = suspension.resume_patch(item)
                 if job.id not in self._jobs:
                     _check_patience(job, item["metadata"]["labels"][suspension.PATIENCE])
-        self._jobs, self._patches, self._read_time = jobs, patches, now
+        self._jobs, self._patches, self._read_time = self._without_pauses(jobs, now), patches, now
+
+    def _without_pauses(self, jobs: dict[str, Job], now: float) -> dict[str, Job]:
+        """Subtract suspensions from the Jobs' ends. If such a Job is deleted, list it once as finished."""
+        for key, old in self._jobs.items():
+            if key not in jobs:
+                if key in self._paused and old.state is not JobState.FINISHED:
+                    jobs[key] = replace(old, state=JobState.FINISHED, end=self._read_time)
+            elif old.state is JobState.PAUSED and math.isfinite(old.start):
+                self._paused[key] = self._paused.get(key, 0.0) + min(now, jobs[key].end) - self._read_time
+        self._paused = {key: seconds for key, seconds in self._paused.items() if key in jobs}
+        return jobs | {
+            key: replace(jobs[key], end=jobs[key].end - seconds) for key, seconds in self._paused.items()
+        }
 
     def _parse(self, item: Object) -> Job | None:
-        """Convert a Kubernetes Job, unless it waits for its owner or another controller."""
+        """Convert a Kubernetes Job, unless it is being deleted before its end."""
         meta, spec = item["metadata"], item["spec"]
         created = meta["creationTimestamp"]
         ending = end_condition(item["status"])
@@ -114,8 +129,10 @@ class KubernetesScheduler:
             state = JobState.FINISHED
         elif suspension.is_held(item):
             state = JobState.HELD
-        elif spec.get("suspend") or spec.get("parallelism") == 0 or "deletionTimestamp" in meta:
+        elif "deletionTimestamp" in meta:
             return None
+        elif spec.get("suspend") or spec.get("parallelism") == 0:
+            state = JobState.PAUSED
         else:
             state = JobState.RUNNING if math.isfinite(start) else JobState.QUEUED
         was_held = {suspension.PATIENCE, suspension.RESUMED} <= meta.get("labels", {}).keys()
