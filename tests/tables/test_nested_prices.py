@@ -15,6 +15,9 @@ TIMES = pd.date_range("2024-06-03", periods=48, freq="h", tz="UTC")
 ROWS = [{"price": 0.5 + index, "startsAt": time.isoformat()} for index, time in enumerate(TIMES)]
 UNIX = [row | {"startsAt": int(time.timestamp())} for row, time in zip(ROWS, TIMES, strict=True)]
 OTHER = [row | {"price": 9.0} for row in ROWS]
+PRICES = {row["startsAt"]: row["price"] for row in ROWS}
+QUARTERS = [time.isoformat() for time in pd.date_range(TIMES[0], periods=192, freq="15min")]
+LOAD = [{"startsAt": time, "value": 40_000} for time in QUARTERS]
 DAYS = {"2024-06-03": ROWS[:24], "2024-06-04": ROWS[24:]}
 
 
@@ -65,6 +68,19 @@ def check(folder, document, **options) -> None:
         [row | {"mix": [{"fuel": "gas", "share": 40}, {"fuel": "wind", "share": 60}]} for row in ROWS],
         [row | {"forecasts": OTHER[:2]} for row in ROWS],
         {"edges": [{"node": row} for row in ROWS]},
+        {"history": ROWS[:30], "forecast": OTHER[27:30] + ROWS[30:]},
+        {"load": LOAD, "data": ROWS},
+        {"load": LOAD, "prices": [{"startsAt": time, "value": price} for time, price in PRICES.items()]},
+        {"unix_seconds": [row["startsAt"] for row in UNIX], "price": [*PRICES.values()], "unit": "EUR"},
+        {"hourly": {"time": [*PRICES], "price": [*PRICES.values()]}},
+        pd.DataFrame(ROWS).to_dict(),
+        {"series": [[1000 * row["startsAt"], row["price"]] for row in UNIX]},
+        [*PRICES.items()],
+        {"updated": ROWS[0]["startsAt"], "prices": PRICES},
+        {row["startsAt"]: row["price"] for row in UNIX},
+        {time: {"price": price} for time, price in PRICES.items()},
+        {row["startsAt"]: row for row in ROWS},
+        {day: {row["startsAt"]: row["price"] for row in rows} for day, rows in DAYS.items()},
     ],
 )
 def test_both_days_are_read(tmp_path, document):
@@ -92,4 +108,21 @@ def test_one_of_several_sites_must_be_chosen(tmp_path, document):
 
 def test_a_second_list_for_the_same_times_gets_a_warning(tmp_path, caplog):
     check(tmp_path, {"DE": ROWS, "FR": OTHER})
-    assert "only the longest or first is read" in caplog.text
+    assert "reading 'DE', and not 'FR'" in caplog.text
+
+
+@pytest.mark.parametrize(("name", "other"), [("short", OTHER[:3]), ("late", OTHER[20:]), ("load", LOAD[:60])])
+def test_every_unread_series_is_named(tmp_path, caplog, name, other):
+    check(tmp_path, {name: other, "power": ROWS})
+    assert f"reading 'power', and not {name!r}" in caplog.text
+
+
+def test_a_list_is_selected_by_its_name(tmp_path, caplog):
+    french = [{"startsAt": time, "price": 7} for time in QUARTERS]
+    check(tmp_path, {"zones": {"FR": french, "DE": ROWS}}, node="DE")
+    assert not caplog.text
+
+
+def test_a_list_is_selected_by_its_column(tmp_path):
+    totals = [{"startsAt": time, "total": price} for time, price in PRICES.items()]
+    check(tmp_path, {"costs": LOAD, "data": totals}, column="total")

@@ -11,6 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables.io import formats
+from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.io.sacct import quote_free_text
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.layout import TextLayout, find_layout
@@ -51,10 +52,10 @@ class Cells:
     place_of: Callable[[int], str] = lambda row: f"row {row + 1}"
 
 
-def read_cells(path: Path, sheet: str | None = None, *, flatten: bool = False) -> Cells:
+def read_cells(path: Path, sheet: str | None = None, *, choice: SeriesChoice | None = None) -> Cells:
     """Return the cells of a file. For a workbook, read ``sheet``, or else the first non-empty sheet.
 
-    With ``flatten``, the fields of nested JSON objects become columns such as ``intensity.actual``.
+    With a ``choice``, JSON is read as a time series, with columns such as ``intensity.actual``.
 
     Raises:
         TraceError: the file is unreadable, too large, or not a table.
@@ -66,7 +67,7 @@ def read_cells(path: Path, sheet: str | None = None, *, flatten: bool = False) -
     text = b"".join(with_line_feeds(file.chunks()))
     notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
-        return _cells_from_arrow(formats.from_json(name, text, flatten=flatten))
+        return _cells_from_arrow(formats.from_json(name, text, choice=choice))
     if (jobs := formats.from_workload(name, text)) is not None:
         unit = "seconds:" if "requested_time" in jobs.column_names else ""  # as the workload format defines
         return _cells_from_arrow(jobs, {"time": f"{unit}submit_time", "agent": "user"})

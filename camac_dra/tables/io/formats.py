@@ -16,11 +16,12 @@ import pyarrow.compute as pc
 from pyarrow import parquet
 
 from camac_dra.tables.cells.timestamps import is_timestamp_text
-from camac_dra.tables.io.json_records import find_records, flattened
+from camac_dra.tables.io.json_records import SeriesChoice, find_records, flattened
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.limits import check_size
 
 _MAX_JSON_BYTES = 2**26  # parsed JSON takes many times as much memory
+_SERIES_HINT = 'Each price needs its time, as in [{"time": "2025-03-01T14:00Z", "price": 0.21}]'
 # The fields of the Standard Workload Format, from Feitelson's Parallel Workloads Archive.
 _SWF = """job submit_time wait_time run_time allocated_processors average_cpu_time used_memory
     requested_processors requested_time requested_memory status user group executable queue partition
@@ -115,11 +116,11 @@ def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
     return (local - times).to_numpy().astype("timedelta64[m]").astype(int)
 
 
-def from_json(name: str, text: bytes, *, flatten: bool = False) -> pa.Table:
+def from_json(name: str, text: bytes, *, choice: SeriesChoice | None = None) -> pa.Table:
     """Return the records of a JSON or JSON Lines file, as texts.
 
-    In a Prometheus response, each sample becomes a record with its time and labels. With ``flatten``, each
-    field of a nested object gets a column, and the lists of one series are merged.
+    In a Prometheus response, each sample becomes a record with its time and labels. With a ``choice``, the
+    lists of one time series are merged, and each field of a nested object gets a column.
 
     Raises:
         TraceError: the file is damaged, is too large, or has no records.
@@ -130,13 +131,14 @@ def from_json(name: str, text: bytes, *, flatten: bool = False) -> pa.Table:
         lines = text.splitlines()
         several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
         document: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
-        records = [*_prometheus_records(document)] or find_records(document, merge=flatten)
-        if flatten:
+        records = [*_prometheus_records(document)] or find_records(document, choice)
+        if choice:
             records = [flattened(record) for record in records]
     except (ValueError, TypeError, RecursionError) as error:
         raise TraceError(f"{name}: is not valid JSON: {error}") from None
     if not any(records):
-        raise TraceError(f"{name}: contains no list of records (JSON objects with names and values)")
+        hint = f". {_SERIES_HINT}" if choice else ""
+        raise TraceError(f"{name}: contains no list of records (JSON objects with names and values){hint}")
     names = dict.fromkeys(key for record in records for key in record)
     check_size(name, len(records), len(names))
     return pa.table(

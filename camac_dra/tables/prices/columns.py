@@ -44,6 +44,11 @@ def price_rank(column: Column) -> int:
     return int(any(map(_CURRENCY.fullmatch, own)) or _UNIT.search(column.name) is not None)
 
 
+def mentions_price(name: str) -> bool:
+    """Return whether a name has a word for a price or for emissions."""
+    return any(_PRICE.fullmatch(word) or _NODAL_PRICE.fullmatch(word) for word in words(name))
+
+
 def is_forecast(column: Column) -> bool:
     """Return whether a column's heading names a forecast."""
     return any(map(_FORECAST.fullmatch, words(column.name)))

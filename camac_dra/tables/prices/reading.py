@@ -15,6 +15,7 @@ from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
 from camac_dra.tables.io.files import Cells, read_cells, sheets_of
+from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.options import Columns, day_first
 from camac_dra.tables.prices.columns import (
     assign_price_columns,
@@ -22,6 +23,7 @@ from camac_dra.tables.prices.columns import (
     find_unit,
     is_forecast,
     is_share,
+    mentions_price,
     price_rank,
     select_node,
     selected_column,
@@ -52,8 +54,9 @@ def read_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | 
             "curl -o prices.json URL, and pass that file"
         )
     path = Path(options.file)
+    choice = SeriesChoice(options.node, lambda name: 2 if name == options.column else mentions_price(name))
     try:
-        return _read(read_cells(path, flatten=True), options, resources, zone)
+        return _read(read_cells(path, choice=choice), options, resources, zone)
     except TraceError:
         for sheet in sheets_of(path)[1:_MAX_SHEETS]:  # the first may be a cover
             with suppress(TraceError):
