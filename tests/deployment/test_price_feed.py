@@ -25,6 +25,7 @@ from camac_dra.deployment.plants.price_service import PriceService
 from camac_dra.deployment.runtime.connection import open_plant
 from camac_dra.holding.prices import HISTORY
 from camac_dra.tables.io.formats import from_json
+from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.utils.errors import ConfigurationError, PlantError, TraceError
@@ -271,7 +272,7 @@ def test_nested_json_becomes_a_table(outer: list[str], inner: list[str], values:
         return {keys[0]: nest(keys[1:], value)} if keys else value
 
     document = nest(outer, [{"time": stamp(NOON), **nest(inner, value)} for value in values])
-    columns = from_json("answer", json.dumps(document).encode(), flatten=True)
+    columns = from_json("answer", json.dumps(document).encode(), choice=SeriesChoice())
     assert columns[".".join(inner)].to_pylist() == [*map(str, values)]
 
 
@@ -309,3 +310,41 @@ def test_a_gap_is_bridged_for_an_hour(tmp_path: Path) -> None:
     assert known(feed, NOON + 5.9 * HOUR)[5] == 504
     assert np.isfinite(feed.read(NOON + 5.9 * HOUR).forecasts(5, 6)).all()
     assert feed.read(NOON + 6 * HOUR).fault is Fault.STALE
+
+
+@pytest.mark.parametrize(
+    ("good", "bad"),
+    [
+        (table(0, 24), table(0, 24).replace(",500", ",")),
+        (f'{{"time": "{stamp(NOON)}", "price": 500}}', f'{{"time": "{stamp(NOON)}", "price": null}}'),
+        ("500", "null"),
+        ("500", ""),
+    ],
+    ids=["forecast", "record", "number", "half-written"],
+)
+def test_a_null_in_a_rewritten_file_is_bridged(tmp_path: Path, good: str, bad: str) -> None:
+    feed = PriceFeed(PriceOptions(write_price_file(tmp_path / "price", good)))
+    write_price_file(tmp_path / "price", bad, NOON + 5)
+    for seconds in (5, 10, 3000):
+        assert known(feed, NOON + seconds)[0] == 500
+
+
+def test_a_bad_file_is_bridged_for_an_hour_with_one_warning(tmp_path: Path, caplog) -> None:
+    feed = PriceFeed(PriceOptions(write_price_file(tmp_path / "price", table(0, 24))))
+    feed.read(NOON + 5 * HOUR)
+    write_price_file(tmp_path / "price", "null", NOON + 5 * HOUR)
+    for hours in (5.1, 5.9):
+        assert known(feed, NOON + hours * HOUR) == rising(0, 24)
+    assert caplog.text.count("last prices are used") == 1
+    assert feed.read(NOON + 6 * HOUR).fault is Fault.UNREADABLE
+
+
+def test_removing_the_file_withdraws_its_prices(tmp_path: Path) -> None:
+    feed = PriceFeed(PriceOptions(write_price_file(tmp_path / "price", "500")))
+    (tmp_path / "price").unlink()
+    assert feed.read(NOON + 5).fault is Fault.MISSING
+
+
+def test_a_price_without_a_time_is_refused_for_that_reason(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match=r"Each price needs its time, as in \[.*\]$"):
+        PriceFeed(PriceOptions(write_price_file(tmp_path / "price", '{"data": {"price": 122}}')))

@@ -110,7 +110,7 @@ def test_half_written_archive_is_reported_as_unreadable(tmp_path: Path) -> None:
     prices = PriceFile(str(path), problem(gpu=1.0), BERLIN)
     assert prices.read(NOON).tolist() == [-1.0]
     path.write_bytes(path.read_bytes()[:60])
-    assert prices.read(NOON).fault is Fault.UNREADABLE
+    assert prices.read(NOON + HOUR).fault is Fault.UNREADABLE
 
 
 @pytest.mark.parametrize(

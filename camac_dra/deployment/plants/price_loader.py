@@ -22,11 +22,10 @@ from camac_dra.tables.prices.series import PriceSeries, PriceTable
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
 REFRESH = 300.0  # seconds between requests to a URL, whether or not they succeed
-MAX_LAG = HOUR  # for which a table's latest price, or a URL's answer, stands in for a newer one
+MAX_LAG = HOUR  # for which a table's latest price, or an earlier answer, stands in for a newer one
 STALE_STEPS = 3  # steps after which a number that has not been rewritten is stale
 _INSTANT = 1.0  # seconds
 _NUMBER_BYTES = 256  # a longer file is a table
-_RENAME_HINT = "To avoid half-written files, write to a temporary file and then rename it"
 
 _log = logging.getLogger(__name__)
 
@@ -60,7 +59,9 @@ class PriceLoader:
         self._version: tuple[int, ...] | None = None  # of the file
         self._requested = -math.inf  # Unix time of the last request
         self._updated = -math.inf  # Unix time at which the content was written or downloaded
-        self._answers: dict[float, float | PriceTable] = {}  # the last hour's, by Unix time, oldest first
+        self._answer: float | PriceTable | NoPrice  # the latest download, or version of the file
+        # The last hour's good answers, each with the Unix time at which it was last seen, oldest first.
+        self._answers: dict[float, tuple[float, float | PriceTable]] = {}  # by period of `REFRESH`
         self._refresh(time.time())
         if isinstance(self.content, NoPrice):
             raise ConfigurationError(self.content.message)
@@ -106,28 +107,28 @@ class PriceLoader:
 
     def _refresh(self, now: float) -> None:
         if isinstance(self._source, Path):
-            self._reload(self._source)
+            self._reload(self._source, now)
         elif abs(now - self._requested) >= REFRESH:  # the clock may be set back
             self._requested = now
             self._download(self._source, now)
 
-    def _reload(self, path: Path) -> None:
-        """Reload the file if it has changed."""
+    def _reload(self, path: Path, now: float) -> None:
+        """Reload the file if it has changed. Removing it withdraws its prices at once."""
         try:
             status = path.stat()
             version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
-            if version != self._version:
-                self._version = version
-                self._updated = status.st_mtime
-                self.content = self._parse(path)
+            answer = self._answer if version == self._version else self._parse(path)
+            self._version = version
+            self._bridge(answer, status.st_mtime, now)
         except OSError as error:
             self._version = None
+            self._answers.clear()
             fault = Fault.MISSING if isinstance(error, FileNotFoundError) else Fault.UNREADABLE
             hint = "Expected a file with one number, or with a table of times and prices"
             self.content = self._no_price(fault, f"cannot be read: {error.strerror or error}. {hint}")
 
     def _download(self, service: PriceService, now: float) -> None:
-        """Read the service's answer like a file. The last hour's answers bridge its gaps, or an outage."""
+        """Read the service's answer like a file."""
         try:
             with TemporaryDirectory() as folder:
                 path = Path(folder, "answer")
@@ -135,13 +136,20 @@ class PriceLoader:
                 content = self._parse(path)
         except (PlantError, OSError) as error:
             content = NoPrice(Fault.MISSING, f"--price: {error}")
-        self._answers = {then: old for then, old in self._answers.items() if abs(now - then) < MAX_LAG}
-        if not isinstance(content, NoPrice):
-            self._updated = now
-            self._answers[now] = content
-        elif self._answers:
-            _log.warning("%s. Its last answer is used for now", content.message)
-        self.content = reduce(_overlay, self._answers.values()) if self._answers else content
+        self._bridge(content, now, now)
+
+    def _bridge(self, answer: float | PriceTable | NoPrice, written: float, now: float) -> None:
+        """Update the content. The last hour's answers stand in for a bad one, and fill a table's gaps."""
+        self._answers = {key: old for key, old in self._answers.items() if abs(now - old[0]) < MAX_LAG}
+        if not isinstance(answer, NoPrice):
+            self._updated = written
+            _, earlier = self._answers.pop(now // REFRESH, (now, answer))  # a file may change every second
+            self._answers[now // REFRESH] = now, _overlay(earlier, answer)
+        elif self._answers and answer is not self._answer:
+            _log.warning("%s. Its last prices are used for now", answer.message)
+        self._answer = answer
+        answers = [old for _, old in self._answers.values()]
+        self.content = reduce(_overlay, answers) if answers else answer
 
     def _parse(self, path: Path) -> float | PriceTable | NoPrice:
         """Parse a file as a single price or as a price table."""
@@ -156,26 +164,20 @@ class PriceLoader:
             number = math.nan
         if math.isfinite(number):
             return number
-        return self._unreadable(
-            f"must contain one number such as 0.21, or a table of times and prices, got {text[:40]!r}"
-        )
+        problem = f"must contain one number such as 0.21, or a table of times and prices, got {text[:40]!r}"
+        return self._no_price(Fault.UNREADABLE, problem)
 
     def _parse_table(self, path: Path) -> PriceTable | NoPrice:
         """Parse a file as a price table, which must have dates or times of day."""
         try:
             table = self._read_table(path)
         except Exception as error:  # noqa: BLE001 - a half-written archive or workbook can raise anything
-            return self._unreadable(str(error).removeprefix(str(path)).lstrip(":, ").rstrip("."))
+            problem = str(error).removeprefix(str(path)).lstrip(":, ").rstrip(".")
+            return self._no_price(Fault.UNREADABLE, problem)
         if not table.dated and table.cycle is None:
             problem = f"column {table.time_columns[0]!r} must contain dates or times of day, not numbers"
             return self._no_price(Fault.UNREADABLE, problem)
         return table
-
-    def _unreadable(self, problem: str) -> NoPrice:
-        names_an_option = "--" in problem
-        if isinstance(self._source, Path) and not names_an_option:
-            problem += f". {_RENAME_HINT}"
-        return self._no_price(Fault.UNREADABLE, problem)
 
     def _no_price(self, fault: Fault, problem: str) -> NoPrice:
         return NoPrice(fault, f"--price: {self.name}: {problem}")
@@ -195,7 +197,7 @@ def _overlay(old: float | PriceTable, new: float | PriceTable) -> float | PriceT
 def _fill_gaps(new: PriceSeries, earlier: Sequence[PriceSeries]) -> PriceSeries:
     """Add the same column's earlier prices whose intervals overlap no new one."""
     old = next((one for one in earlier if (one.name, one.resources) == (new.name, new.resources)), None)
-    if old is None:
+    if old is None or old is new:
         return new
     missing = old.take(new.ends.searchsorted(old.starts, "right") == new.starts.searchsorted(old.ends))
     starts, ends, values = np.hstack([(one.starts, one.ends, one.values) for one in (new, missing)])
