@@ -76,10 +76,10 @@ def test_work_does_not_wait_for_a_tiny_gain_just_before_a_peak(usage, patience):
 @pytest.mark.parametrize(
     ("cost", "published", "margin"),
     [
-        pytest.param([0.01, -1.0, 1.0], 1.0, 0.04, id="near tie"),
-        pytest.param([0.0, -1e9, 1.0], 1.0, 0.08, id="deep dip"),
+        pytest.param([0.01, -1.0, 1.0], 1.0, 0.03, id="near tie"),
+        pytest.param([0.0, -1e9, 1.0], 1.0, 0.06, id="deep dip"),
         pytest.param([0.1, -1.0, 1.0], 1.0, 0.0, id="no tie"),
-        pytest.param([-0.01, 1.0, 0.0], 1.0, 0.04, id="peak"),
+        pytest.param([-0.01, 1.0, 0.0], 1.0, 0.03, id="peak"),
         pytest.param([0.0, 0.0, 0.0], 1.0, 0.0, id="constant"),
         pytest.param([0.0, -1.0, 1.0], np.nan, 0.0, id="unpublished"),
     ],

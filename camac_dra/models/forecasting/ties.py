@@ -18,7 +18,7 @@ import numpy as np
 from camac_dra.utils.compilation import compiled
 
 QUIET_SHARE = 0.15
-_MARGIN = 0.04  # of the largest coming change in cost: a dip to reach, or a peak to avoid
+_MARGIN = 0.03  # of the largest coming change in cost: a dip to reach, or a peak to avoid
 _MAX_CHANGE = 2.0  # in spreads, so that a spike does not make all other prices tie
 
 
