@@ -14,7 +14,6 @@ from collections.abc import Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -31,7 +30,6 @@ from tests.deployment.small_deployments import ConstantPolicy, make_config
 
 MESSAGES = 20_000
 pytestmark = pytest.mark.ray
-only_linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract sockets")
 
 
 def wait_until(condition: Callable[[], bool], seconds: float = 30.0) -> bool:
@@ -146,21 +144,16 @@ class CountedShard:
         return getattr(self._actor, name)
 
 
-@pytest.mark.parametrize("is_local", [pytest.param(True, marks=only_linux), False])
 def test_a_decision_takes_one_round_trip_to_the_bus(
-    bus: MessageBus, ray_cluster: Any, monkeypatch: pytest.MonkeyPatch, is_local: bool
+    bus: MessageBus, ray_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = make_config("distributed_consensus", message_timeout=60.0)
     plant = SimulatedPlant(config.environment, 0)
-    near, far = f"near {is_local}", f"far {is_local}"
-    homes = dict(zip(plant.env.agent_ids, [near, near, far, far], strict=True))
+    homes = dict(zip(plant.env.agent_ids, ["near", "near", "far", "far"], strict=True))
     host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, ConstantPolicy(), homes), bus)
     state = plant.observe().of(host.agent_indices)
     peer = remote(ray_cluster, Caller, bus)
     shard = CountedShard(bus, monkeypatch)
-    (sockets,) = bus._transport._sockets
-    monkeypatch.setattr(sockets, "send", Mock(wraps=sockets.send) if is_local else Mock(return_value=None))
-    sockets.close()  # those to a shard that an earlier test killed
     read = bus.latest_many
 
     def read_after_other_threads(*arguments: Any, **options: Any) -> Any:
@@ -170,13 +163,12 @@ def test_a_decision_takes_one_round_trip_to_the_bus(
     monkeypatch.setattr(bus, "latest_many", read_after_other_threads)
     for step in range(20):
         demand = {"step": step, "parties": np.array([0]), "demand": host._negotiator._exchange._demand[:1]}
-        ray_cluster.get(peer.call.remote("publish", far, TOPIC, demand, version=3 * step + 2))
+        ray_cluster.get(peer.call.remote("publish", "far", TOPIC, demand, version=3 * step + 2))
         assert host.decide(DecisionInputs(replace(state, step=step), 60.0)).cost.residual == 0.0
-    assert sockets.send.call_count == 20
-    assert shard.calls["exchange"] == (0 if is_local else 20)
+    assert shard.calls["exchange"] == 20
     assert shard.calls["push"] < 15  # the periodic upload may come first
     [(_, heard)] = ray_cluster.get(
-        peer.call.remote("latest_many", [(near, TOPIC)], at_least=59, timeout=30.0)
+        peer.call.remote("latest_many", [("near", TOPIC)], at_least=59, timeout=30.0)
     )
     assert heard["step"] == 19
     ray_cluster.kill(peer)
@@ -185,7 +177,7 @@ def test_a_decision_takes_one_round_trip_to_the_bus(
 def test_a_value_is_uploaded_again_if_the_read_that_carries_it_fails(
     bus: MessageBus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(bus._transport, "_exchange", lambda *_: {})  # no shard receives the call
+    monkeypatch.setattr(bus._transport, "_query", lambda *_: {})  # no shard receives the call
     with bus.batched():
         bus.publish("carried", "t", {})
         assert bus.latest("nobody", "t") is None
@@ -193,22 +185,19 @@ def test_a_value_is_uploaded_again_if_the_read_that_carries_it_fails(
     assert bus._transport.read_latest([("carried", "t")], 1, 30.0)["carried", "t"] is not None
 
 
-@only_linux
-def test_a_read_outlasts_the_death_of_the_shard_on_whose_socket_it_waits(
+def test_a_read_outlasts_the_death_of_the_shard_on_which_it_waits(
     bus: MessageBus, ray_cluster: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     peer = remote(ray_cluster, Caller, bus)
-    (sockets,) = bus._transport._sockets
-    receive = sockets.receive
 
-    def kill_and_receive(*arguments: Any) -> None:
+    def kill_and_wait(replies: list[Any], deadline: float) -> None:
+        monkeypatch.undo()
         bus.kill_shard(0)
-        assert receive(*arguments) is None
+        bus._transport._wait_for(replies, deadline)
         peer.call.remote("publish", "survivor", "t", {}, version=1)
 
     bus.register("reader")  # waits for the connection
-    sockets.close()
-    monkeypatch.setattr(sockets, "receive", kill_and_receive)
+    monkeypatch.setattr(bus._transport, "_wait_for", kill_and_wait)
     assert bus.latest_many([("survivor", "t")], at_least=1, timeout=60.0) == [(1, {})]
     ray_cluster.kill(peer)
 
@@ -340,9 +329,6 @@ def inside_ray():
 bus = MessageBus(num_shards=1)
 bus.register("a")
 options = {"keys": [("a", "topic")], "at_least": 1, "timeout": 600.0}
-on_socket = threading.Thread(target=bus.latest_many, kwargs=options, daemon=True)
-on_socket.start()
-options = {**options, "keys": [("a", f"topic {n}") for n in range(10_000)]}  # too many for the socket
 reader = threading.Thread(target=bus.latest_many, kwargs=options, name="reader", daemon=True)
 reader.start()
 while len(inside_ray()) < 2:
@@ -352,8 +338,7 @@ worker._internal_kv_reset = lambda: (print("inside Ray:", inside_ray(), flush=Tr
 ray.shutdown()
 worker._internal_kv_reset = reset
 reader.join(20.0)
-on_socket.join(20.0)
-print("reader waits:", reader.is_alive() or on_socket.is_alive())
+print("reader waits:", reader.is_alive())
 """
 
 

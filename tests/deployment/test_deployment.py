@@ -3,21 +3,16 @@
 from __future__ import annotations
 
 import math
-import sys
 import time
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
 
 import numpy as np
 import pytest
 import torch
 
 from camac_dra.coordination.agreement import make_agreement
-from camac_dra.coordination.bus import local_socket
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime import agent_process
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.telemetry import format_summary
@@ -49,19 +44,6 @@ pytestmark = pytest.mark.usefixtures("ray_cluster")  # also checks that no actor
 def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> Deployment:
     plant = plant or SimulatedPlant(config.environment, 3)
     return Deployment(plant, policy, config.coordination, Options(**options))
-
-
-@pytest.fixture(params=["socket", "ray"])
-def route(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """Send the decisions through the local socket or through Ray, and check that they went that way."""
-    if request.param == "ray":
-        monkeypatch.setattr(local_socket, "_MAX_REQUEST_BYTES", 0)
-    elif sys.platform != "linux":
-        pytest.skip("only Linux has abstract sockets")
-    waits = Mock(wraps=agent_process.await_replies)
-    monkeypatch.setattr(agent_process, "await_replies", waits)
-    yield
-    assert any(call.args[0] for call in waits.call_args_list) == (request.param == "socket")
 
 
 @pytest.mark.slow
@@ -135,7 +117,6 @@ def test_deployment_with_learned_messages_matches_evaluation() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("route")
 def test_hung_or_killed_process_recovers_without_affecting_other_agents(tmp_path: Path) -> None:
     hang = tmp_path / "hang"
     config = make_config("distributed_consensus", sync_interval=4)
@@ -181,7 +162,6 @@ def test_hung_or_killed_process_recovers_without_affecting_other_agents(tmp_path
 
 
 @pytest.mark.slow
-@pytest.mark.usefixtures("route")
 def test_agent_and_plant_errors_are_counted_and_not_fatal() -> None:
     config = make_config()
     plant = FlakyPlant(config.environment, 3)

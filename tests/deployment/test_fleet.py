@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
-import pickle
-import select
-import sys
-from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
-import numpy as np
 import pytest
 from ray.exceptions import ActorDiedError
 
-from camac_dra.coordination.bus.local_socket import listen, serve_client
-from camac_dra.deployment.runtime import agent_process
 from camac_dra.deployment.runtime import fleet as module
-from camac_dra.deployment.runtime.decision import AgentAnswer
 
 HANG_TIMEOUT = 3.0
 START_TIMEOUT = 60.0
@@ -37,7 +29,6 @@ class FakeRay:
             kill=lambda actor: None,
         )
         patch.setattr(module, "ray", ray)
-        patch.setattr(agent_process, "ray", ray)
         patch.setattr(
             module, "AgentActor", SimpleNamespace(options=lambda **_: SimpleNamespace(remote=self.start))
         )
@@ -49,16 +40,11 @@ class FakeRay:
         patch.setattr(module, "usable_cores", lambda: 1)
         patch.setattr(module.time, "monotonic", lambda: self.now)
 
-    def start(self, spec: None, bus: None, socket_name: str) -> Any:
-        self.socket_name = socket_name
+    def start(self, *_: Any) -> Any:
         self.starts += 1
         call = f"start {self.starts}"
         decide = SimpleNamespace(remote=lambda inputs: f"decision {call}")
-        return SimpleNamespace(
-            __ray_ready__=SimpleNamespace(remote=lambda: call),
-            decide_pickled=decide,
-            serve_socket=SimpleNamespace(remote=lambda: "serving"),
-        )
+        return SimpleNamespace(__ray_ready__=SimpleNamespace(remote=lambda: call), decide_pickled=decide)
 
     def get(self, calls: Any) -> Any:
         if self.broken and calls:
@@ -101,21 +87,3 @@ def test_a_process_that_hangs_for_too_long_is_replaced(fake_ray: FakeRay) -> Non
         fake_ray.now += 5.0
         fleet.supervise()
         assert (fleet.idle, fleet.dead, fleet.recoveries) == ([0], [], [5.0])
-
-
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has abstract sockets")
-@pytest.mark.parametrize("during_next_decision", [False, True])
-def test_one_look_collects_a_late_answer_that_exceeds_the_sockets_buffer(
-    fake_ray: FakeRay, during_next_decision: bool
-) -> None:
-    answer = pickle.dumps(AgentAnswer(step=7, requests=np.ones(1_000_000)))
-    with ThreadPoolExecutor(1) as actor, make_fleet() as fleet, listen(fake_ray.socket_name) as listener:
-        assert fleet.request_decisions({0: None}, 0.0) == {}  # type: ignore[dict-item]
-        actor.submit(serve_client, listener, lambda request: answer)
-        assert select.select([fleet._processes[0].call.connection], [], [], 60.0)[0]
-        fake_ray.now = HANG_TIMEOUT + 0.1
-        if during_next_decision:
-            assert fleet.request_decisions({}, 1.0)[0].step == 7
-        else:
-            fleet.supervise()
-        assert (fleet.idle, fleet.deaths) == ([0], 0)

@@ -16,7 +16,6 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
 
 from camac_dra.coordination.bus.client import BusClient
-from camac_dra.coordination.bus.local_socket import LocalSockets
 from camac_dra.coordination.bus.ray_connection import RayConnection
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.shard_actor import HELLO_REQUIRED
@@ -53,7 +52,6 @@ class RayTransport:
         self._closing = threading.Event()
         self._stopped = False
         self._events = [threading.Event() for _ in actors]
-        self._sockets = [LocalSockets(self._closing) for _ in actors]
         self._threads: list[threading.Thread] = []
         self._connection = RayConnection(self._interrupt)
 
@@ -205,8 +203,6 @@ class RayTransport:
         self._closing.set()
         for event in self._events:
             event.set()
-        for sockets in self._sockets:
-            sockets.close()
         if running:
             for actor in self._actors:
                 actor.call_shard.remote("forget", self.client.name)  # wakes the polls too
@@ -296,13 +292,14 @@ class RayTransport:
         uploads = {index: self.client.collect_values(index) for index in requests}
         self.client.release_values()  # those for other shards
 
-        def request(index: int) -> bytes:
+        def exchange(index: int) -> Any:
             remaining = max(deadline - time.monotonic(), 0.0)
-            return pickle.dumps((uploads[index], requests[index], at_least, remaining))
+            request = uploads[index], requests[index], at_least, remaining
+            return self._actors[index].exchange.remote(pickle.dumps(request))
 
         latest: dict[Slot, Latest] = {}
         try:
-            for index, reply in self._exchange(list(requests), request, deadline).items():
+            for index, reply in self._query(list(requests), exchange, timeout).items():
                 latest.update(zip(requests[index], pickle.loads(reply), strict=True))
                 del uploads[index]
         finally:
@@ -310,28 +307,6 @@ class RayTransport:
                 if upload is not None:
                     self.client.requeue_values(index, upload)
         return latest
-
-    def _exchange(
-        self, indices: list[int], request: Callable[[int], bytes], deadline: float
-    ) -> dict[int, Any]:
-        """Return the replies of `ShardActor.exchange`. Ray carries the requests that no socket answers."""
-
-        def through_ray(shards: list[int]) -> dict[int, Any]:
-            seconds = deadline - time.monotonic()
-            if not shards or seconds <= -REPLY_SECONDS:
-                return {}
-            return self._query(shards, lambda n: self._actors[n].exchange.remote(request(n)), seconds)
-
-        local = {}
-        for index in indices:
-            link = self.client.links[index]
-            if link.ready and (incoming := self._sockets[index].send(link.incarnation, request(index))):
-                local[index] = incoming
-        replies = through_ray([index for index in indices if index not in local])
-        for index, incoming in local.items():
-            if reply := self._sockets[index].receive(incoming, deadline + REPLY_SECONDS):
-                replies[index] = reply
-        return replies | through_ray([index for index in local if index not in replies])
 
     def kill(self, index: int) -> None:
         """Kill an actor to simulate a crash."""

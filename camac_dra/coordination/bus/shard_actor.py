@@ -10,7 +10,6 @@ from typing import Any
 
 import ray
 
-from camac_dra.coordination.bus.local_socket import serve
 from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard
 from camac_dra.coordination.bus.wire import Download, Hello, Slot, Upload
 
@@ -28,18 +27,16 @@ class ShardActor:
         self._events: dict[str, asyncio.Event] = {}
         self._readers: dict[asyncio.Event, tuple[list[Slot], int]] = {}  # the version that each awaits
         self._ticker: asyncio.Task[None] | None = None
-        self._server: asyncio.Server | None = None
 
     async def hello(self, hello: Hello) -> str:
         """Process the handshake with which a client connects or reconnects to this shard.
 
         Returns an ID that changes whenever this actor restarts, so that the client can detect restarts.
         """
-        self._shard.hello(time.monotonic(), hello)
-        self._wake()
         if self._ticker is None:
             self._ticker = asyncio.create_task(self._tick())
-            self._server = await serve(self._incarnation, self.exchange)
+        self._shard.hello(time.monotonic(), hello)
+        self._wake()
         return self._incarnation
 
     async def push(self, upload: Upload) -> bool:

@@ -28,7 +28,6 @@ from camac_dra.coordination.agreement import (
     Negotiator,
     play_together,
 )
-from camac_dra.coordination.bus.local_socket import listen, serve_client
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
@@ -274,17 +273,11 @@ def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
 class AgentActor(AgentHost):
     """An `AgentHost` that runs as a Ray actor with one thread. It needs no setup call after it starts."""
 
-    def __init__(self, spec: HostSpec, bus: MessageBus, socket_name: str) -> None:
+    def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
         torch.set_num_threads(1)
         if spec.learning is not None:
             keep_freed_memory()
         super().__init__(spec, bus)
-        self._socket = listen(socket_name)
-
-    def serve_socket(self) -> None:
-        """Answer the connected driver's calls of `decide_pickled`, until it disconnects or one raises."""
-        assert self._socket is not None
-        serve_client(self._socket, self.decide_pickled)
 
     def decide_pickled(self, inputs: bytes) -> bytes:
         """Call `decide` with pickled inputs and answer: Ray passes bytes much faster than objects."""

@@ -5,21 +5,20 @@ from __future__ import annotations
 import contextlib
 import pickle
 import time
-import uuid
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
+from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
-from camac_dra.deployment.runtime.agent_process import AgentProcess, await_results
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
@@ -30,6 +29,17 @@ _PROBE_AFTER_SECONDS = 1.0  # seconds without an answer after which a process's 
 _PROGRESS_SECONDS = 5.0  # seconds between startup progress messages
 _POLL_SECONDS = 0.05  # seconds between two checks for a replacement
 _RESTART_DELAY = 5.0  # seconds between attempts to restart a failing process
+
+
+@dataclass(slots=True)
+class _Process:
+    """The state of one agent process: its Ray actor, and the remote call that it is working on, if any."""
+
+    actor: Any = None
+    call: Any = None  # pending start or decision; None: the process is idle
+    called_at: float = 0.0  # when that call was made
+    lost_at: float | None = None  # when the process was lost; None once its replacement is ready
+    updating: bool = False  # whether its agents have an update with an uncollected result
 
 
 class Fleet:
@@ -80,7 +90,7 @@ class Fleet:
         # Sent by value at every start: Ray may try to fetch a shared object from its copy on the lost node.
         self._specs = list(specs)
         self._learning = learning
-        self._processes = [AgentProcess() for _ in specs]
+        self._processes = [_Process() for _ in specs]
         self.deaths = 0
         self.recoveries: list[float] = []
         self.problems: Counter[str] = Counter()
@@ -88,10 +98,10 @@ class Fleet:
             if specs:
                 self._start_all()
         except BaseException as error:
-            up = sum(process.actor is not None and process.call is None for process in self._processes)
             self.close()
             if not isinstance(error, RayError):
                 raise
+            up = sum(process.actor is not None and process.call is None for process in self._processes)
             raise FleetError(_format_startup_error(error, up, len(specs), start_timeout)) from error
 
     def _start_all(self) -> None:
@@ -136,7 +146,7 @@ class Fleet:
 
     def supervise(self) -> None:
         """Collect finished calls, and replace unreachable or hung processes."""
-        self._collect(range(len(self)), 0.0, transfer_seconds=self._hang_timeout)
+        self._collect(range(len(self)), 0.0)
         now = time.monotonic()
         busy = [
             (index, candidate)
@@ -172,7 +182,9 @@ class Fleet:
         )
         grace = 0.0 if inputs else max(0.0, end + 1.5 * seconds - time.monotonic())
         for index, process_inputs in inputs.items():
-            self._processes[index].request_decision(process_inputs)
+            process = self._processes[index]
+            process.call = process.actor.decide_pickled.remote(dumps(process_inputs, portable=True))
+            process.called_at = time.monotonic()
         deadline = time.monotonic() + seconds
         answers = self._collect(inputs, min(seconds, _PROBE_AFTER_SECONDS))
         silent = [
@@ -180,7 +192,7 @@ class Fleet:
         ]
         self._placement.probe(silent)
         answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
-        return {**self._collect(busy, grace, transfer_seconds=deadline - time.monotonic()), **answers}
+        return {**self._collect(busy, grace), **answers}
 
     def finish_updates(self, seconds: float, *, all_processes: bool = False) -> None:
         """Wait at most ``seconds`` for the agents' online learning updates to finish, and store the results.
@@ -191,7 +203,6 @@ class Fleet:
         indices = [index for index in self.idle if all_processes or self._processes[index].updating]
         for index in indices:
             process = self._processes[index]
-            process.disconnect()
             process.call = process.actor.finish_update.remote(seconds)
             process.called_at = time.monotonic()
             process.updating = False
@@ -214,7 +225,6 @@ class Fleet:
         """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
         if index not in self.idle:
             return None
-        self._processes[index].disconnect()
         try:
             status: dict[str, Any] = ray.get(
                 self._processes[index].actor.get_status.remote(agent), timeout=seconds
@@ -238,7 +248,6 @@ class Fleet:
         """Stop all actors."""
         self._placement.close()
         for process in self._processes:
-            process.disconnect()
             if process.actor is not None:
                 with contextlib.suppress(RayError):
                     ray.kill(process.actor)
@@ -256,8 +265,7 @@ class Fleet:
         if self._learning is not None:
             learned = self._learning.get_agent_state(np.array(spec.agents))
             spec = replace(spec, learning=self._learning.settings, learned=learned)
-        process.socket_name = uuid.uuid4().hex
-        process.actor = placed.remote(spec, self._bus, process.socket_name)
+        process.actor = placed.remote(spec, self._bus)
         process.updating = False
         process.call = process.actor.__ray_ready__.remote()
         process.called_at = time.monotonic()
@@ -269,26 +277,28 @@ class Fleet:
             process.lost_at = time.monotonic()
             self.deaths += 1
             self._say(f"Process {index + 1} on {self._placement.host(index)} is lost; replacing it")
-        process.disconnect()
         if is_head_reachable():
             ray.kill(process.actor)
             self._start(index)
         else:  # `supervise` tries again
+            process.call = None
             process.called_at = time.monotonic()
 
-    def _collect(
-        self, indices: Collection[int], seconds: float, transfer_seconds: float = 0.0
-    ) -> dict[int, AgentAnswer]:
+    def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
         """Wait at most ``seconds`` for some processes to reply, and return their answers by process index.
 
         ``indices`` selects the processes. An error raised by a call is counted in ``problems``. A process
-        that has died is replaced. For ``transfer_seconds``, see `await_results`.
+        that has died is replaced.
         """
-        busy = {n: self._processes[n] for n in indices if self._processes[n].call is not None}
+        calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
+        if not calls:
+            return {}
+        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=seconds)
         answers = {}
-        for index, result in await_results(busy, seconds, transfer_seconds).items():
-            process = busy[index]
-            process.end_call()
+        for call, result in zip(ready, _fetch_results(ready), strict=True):
+            index = calls[call]
+            process = self._processes[index]
+            process.call = None
             if isinstance(result, bytes):
                 answer = answers[index] = pickle.loads(result)
                 process.updating = answer.updating
@@ -312,6 +322,24 @@ class Fleet:
     def _store_progress(self, index: int, progress: LearningProgress | None) -> None:
         if progress is not None and self._learning is not None:
             self._learning.add(np.array(self._specs[index].agents), progress)
+
+
+def _fetch_results(refs: list[Any]) -> list[Any]:
+    """Return the value or the error of each ready Ray object reference.
+
+    The references are fetched in one batch. If the batch raises an error, they are fetched one by one.
+    """
+    try:
+        return list(ray.get(refs))
+    except RayError:
+        return [_fetch_result(ref) for ref in refs]
+
+
+def _fetch_result(ref: Any) -> Any:
+    try:
+        return ray.get(ref)
+    except RayError as error:
+        return error
 
 
 def _last_line(error: object) -> str:
