@@ -26,6 +26,7 @@ ROOT = Path(__file__).resolve().parent.parent
 MANUAL = (
     "guide",
     "learning",
+    "price_results",
     "models",
     "custom",
     "environments",

@@ -11,7 +11,7 @@ OPENB ?=
 JOB_LOGS ?=
 # A folder with the four logs of `holding`; see docs/holding.md.
 HOLDING_LOGS ?=
-# A folder with further price series for `prices`; see docs/learning.md.
+# A folder with further price series for `prices`; see docs/price_results.md.
 PRICES ?=
 # An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
 BENCHMARL ?=

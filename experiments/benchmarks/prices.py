@@ -1,6 +1,6 @@
 """Compare forecasting agents with their rivals and the optimum on real price series.
 
-Run it with ``python experiments/benchmarks/prices.py --data DIR``; docs/learning.md describes the files.
+Run it with ``python experiments/benchmarks/prices.py --data DIR``; docs/price_results.md lists the files.
 Without ``--data``, only the shipped series are used. Each finished seed is kept in ``--output``, so the same
 command resumes. Empty that folder after changing the code.
 """
@@ -188,7 +188,7 @@ def _parse_arguments() -> argparse.Namespace:
 def _check_files(cases: list[Case], data: Path) -> None:
     names = {case.problem.series for case in cases if case.problem is not None} - SHIPPED.keys()
     if missing := [f"{name}.csv.gz" for name in sorted(names) if not (data / f"{name}.csv.gz").exists()]:
-        raise SystemExit(f"{data} lacks {', '.join(missing)}; docs/learning.md describes the files")
+        raise SystemExit(f"{data} lacks {', '.join(missing)}; docs/price_results.md describes the files")
 
 
 def main() -> None:
