@@ -1,4 +1,4 @@
-"""The manual's worked example and its tables of JSON keys agree with the code."""
+"""The manual's worked example and its tables of JSON keys and settings agree with the code."""
 
 from __future__ import annotations
 
@@ -114,3 +114,22 @@ def test_documented_keys_are_those_of_a_third_party_run(tmp_path: Path) -> None:
     absent |= {"held_out", "data_unit", "num_played", "num_unplayed", "num_trained_on"}
     assert documented_keys("key")[0] - absent == set(comparison)
     assert documented_keys("in a third-party environment's `rows`") == [set(comparison["rows"][0])]
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
+def test_table_of_rllib_names_has_only_real_settings() -> None:
+    from ray.rllib.algorithms.dqn import DQNConfig
+    from ray.rllib.algorithms.ppo import PPOConfig
+    from ray.rllib.algorithms.sac import SACConfig
+    from ray.rllib.core.rl_module.default_model_config import DefaultModelConfig
+
+    (table,) = [rows[1:] for rows in tables("rllib.md") if rows[0][:2] == ["RLlib", "ours"]]
+    theirs = {name for row in table for name in re.findall(r"`(\w+)`", row[0])}
+    configs = PPOConfig(), DQNConfig(), SACConfig(), DefaultModelConfig()
+    assert "minibatch_size" in theirs
+    assert [name for name in theirs if not any(hasattr(config, name) for config in configs)] == []
+
+    ours = {name for _, *cells in table for name in re.findall(r"`(\w+\.\w+)`", " ".join(cells))}
+    settings = build_config({}).model_dump()
+    assert "training.batch_size" in ours
+    assert ours <= {f"{section}.{name}" for section in ("model", "training") for name in settings[section]}
