@@ -22,10 +22,9 @@ import socket
 import sys
 from pathlib import Path
 
-from ray._private.utils import read_ray_address  # no public API reads the address saved by `ray start`
-
 import camac_dra
 from camac_dra.run import main
+from camac_dra.utils.cluster.ray_internals import saved_address
 
 PROJECT = Path(camac_dra.__file__).resolve().parents[1]
 
@@ -59,7 +58,7 @@ def with_cluster(arguments: list[str]) -> list[str]:
 
 def running_cluster() -> str | None:
     """Return the address of this machine's Ray cluster, or None if no cluster responds."""
-    address = os.environ.get("RAY_ADDRESS") or read_ray_address()
+    address = os.environ.get("RAY_ADDRESS") or saved_address()
     if not address:
         return None
     host, _, port = address.rpartition(":")

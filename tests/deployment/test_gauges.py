@@ -2,10 +2,8 @@
 
 import threading
 from dataclasses import replace
-from types import SimpleNamespace
 
 import pytest
-import ray
 from ray.util import metrics
 
 from camac_dra.coordination.plant import SimulatedPlant
@@ -60,6 +58,5 @@ def test_refresh_thread_stops_when_the_deployment_closes(exported, ray_cluster):
 
 @pytest.mark.parametrize(("milliseconds", "seconds"), [(10_000, 5.0), (2_000, 1.0), (100, 0.5)])
 def test_gauges_are_set_twice_in_each_export_period(monkeypatch, milliseconds, seconds):
-    assert gauges.refresh_seconds() > 0.0  # Ray still has the private setting
-    monkeypatch.setattr(ray, "_config", SimpleNamespace(metrics_report_interval_ms=lambda: milliseconds))
+    monkeypatch.setattr(gauges, "metrics_export_seconds", lambda: milliseconds / 1000)
     assert gauges.refresh_seconds() == seconds

@@ -25,7 +25,6 @@ from ray.rllib.utils.metrics.metrics_logger import MetricsLogger
 from ray.rllib.utils.minibatch_utils import MiniBatchCyclicIterator, ShardEpisodesIterator
 from ray.rllib.utils.spaces.space_utils import unsquash_action
 
-from camac_dra.deployment.runtime.gauges import refresh_seconds
 from camac_dra.rllib.arrays import CONNECTORS, NEVER_CALLED, ArraysToSequences
 from camac_dra.rllib.modules import MODULES
 from tests.rllib.small import KINDS, small
@@ -152,7 +151,3 @@ def test_tune_can_rebuild_the_config_from_a_dict() -> None:
     rebuilt = config.algo_class.get_default_config().update_from_dict(config.to_dict())
     assert type(rebuilt) is type(config)
     assert rebuilt.env_runner_cls is config.env_runner_cls
-
-
-def test_metrics_export_interval_can_be_read_from_a_private_ray_api():
-    assert 0.5 <= refresh_seconds() <= 5.0

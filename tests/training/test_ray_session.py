@@ -16,7 +16,7 @@ import ray
 from ray._private import parameter, services
 from ray._private.node import Node
 
-from camac_dra.utils.cluster import slow_start
+from camac_dra.utils.cluster import ray_internals
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import ENVIRONMENT_DEFAULTS
 from camac_dra.utils.command_line import run_command
@@ -137,21 +137,24 @@ def test_a_start_that_times_out_is_cleaned_up_and_repeated_with_longer_limits(
         if not (node._ray_params.runtime_env_agent_port and any(tmp_path.glob("dashboard_agent_listen*"))):
             raise Exception("The current node timed out during startup.")
         assert services.get_node("address", "id") == "node"
-        assert os.environ.keys() >= slow_start.LIMIT_VARIABLES.keys()
+        assert os.environ.keys() >= ray_internals.LIMIT_VARIABLES.keys()
 
     monkeypatch.setattr(ray, "init", init)
     monkeypatch.setattr(Node, "start_raylet", start_raylet)
     monkeypatch.setattr(services, "start_ray_process", lambda: Mock(process=Mock(poll=lambda: None)))
     monkeypatch.setattr(services, "get_node", Mock(side_effect=[RuntimeError, RuntimeError, "node"]))
-    monkeypatch.setattr(slow_start, "POLL_SECONDS", 0)
+    monkeypatch.setattr(ray_internals, "POLL_SECONDS", 0)
     with ray_session(1):
         assert [raylet.kill.called for raylet in raylets] == [True, False]
-        assert not os.environ.keys() & slow_start.LIMIT_VARIABLES.keys()
+        assert not os.environ.keys() & ray_internals.LIMIT_VARIABLES.keys()
 
 
 def test_a_process_that_has_exited_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(services, "get_node", Mock(side_effect=[RuntimeError("no node"), "node"]))
-    with slow_start.longer_start_limits([Mock(poll=lambda: 1)]), pytest.raises(RuntimeError, match="no node"):
+    with (
+        ray_internals.longer_start_limits([Mock(poll=lambda: 1)]),
+        pytest.raises(RuntimeError, match="no node"),
+    ):
         services.get_node("address", "id")
 
 

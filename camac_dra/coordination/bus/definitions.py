@@ -19,6 +19,8 @@ import pickle
 import weakref
 from typing import Any
 
+from camac_dra.utils.cluster.ray_internals import definition_id, is_pickled_by_reference, known_definition
+
 _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictionary()
 
 
@@ -28,9 +30,7 @@ def has_usable_name(definition: Any, portable: bool) -> bool:
     If ``portable`` is true, other processes must also be able to import it by that name.
     """
     if portable:
-        from ray.cloudpickle import cloudpickle
-
-        return bool(cloudpickle._should_pickle_by_reference(definition))
+        return is_pickled_by_reference(definition)
     try:
         pickle.dumps(definition)
     except (pickle.PicklingError, AttributeError):
@@ -43,27 +43,23 @@ def reduce_definition(definition: Any) -> tuple[Any, ...]:
 
     The pickled bytes of a class are cached. A function is pickled again on every call.
     """
-    from ray.cloudpickle import cloudpickle
-
     if not isinstance(definition, type):
         pickled = _by_value(definition)  # the variables of a closure may have changed
     elif definition in _pickled_classes:
         pickled = _pickled_classes[definition]
     else:
         pickled = _pickled_classes[definition] = _by_value(definition)
-    return load_definition, (cloudpickle._get_or_create_tracker_id(definition), pickled)
+    return load_definition, (definition_id(definition), pickled)
 
 
 def load_definition(identifier: str, pickled: bytes) -> Any:
     """Return the class or function with this identifier, unpickling it only if it is new to this process."""
-    from ray.cloudpickle import cloudpickle
-
-    existing = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
+    existing = known_definition(identifier)
     return pickle.loads(pickled) if existing is None else existing
 
 
 def _by_value(definition: Any) -> bytes:
-    from ray.cloudpickle import cloudpickle
+    from ray import cloudpickle
 
     try:
         return cloudpickle.dumps(definition, 5)

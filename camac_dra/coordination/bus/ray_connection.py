@@ -7,24 +7,19 @@ At shutdown, Ray frees its core worker without waiting for other threads. This c
 
 Checking that Ray is running before each call prevents neither failure, because the shutdown can begin right
 after the check. The shutdown must therefore wait for the bus's threads.
-
-Ray has no public hook for delaying a shutdown. Instead, importing this module wraps Ray's private
-``disconnect`` function, which `ray.shutdown` calls before it frees the core worker.
 """
 
 from __future__ import annotations
 
 import contextlib
-import functools
 import logging
 import os
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterator
-from typing import Any
 
-from ray._private import worker
+from camac_dra.utils.cluster.ray_internals import call_before_disconnect
 
 DRAIN_SECONDS = 30.0  # longer than any single call of the bus to Ray
 CHECK_SECONDS = 0.005
@@ -48,6 +43,7 @@ class RayConnection:
         self._interrupt = interrupt
         self._threads: set[int] = set()
         _connections.add(self)
+        call_before_disconnect(_end_connections)
 
     @contextlib.contextmanager
     def in_use(self) -> Iterator[None]:
@@ -79,18 +75,10 @@ class RayConnection:
             time.sleep(CHECK_SECONDS)
 
 
-def _wrap_disconnect(disconnect: Callable[..., None]) -> Callable[..., None]:
-    """Wrap Ray's ``disconnect`` function so that every bus stops using Ray before Ray disconnects."""
-
-    @functools.wraps(disconnect)
-    def wrapper(*arguments: Any, **options: Any) -> None:
-        for connection in list(_connections):
-            connection.end()
-        disconnect(*arguments, **options)
-
-    return wrapper
+def _end_connections() -> None:
+    for connection in list(_connections):
+        connection.end()
 
 
-worker.disconnect = _wrap_disconnect(worker.disconnect)
 if hasattr(os, "register_at_fork"):  # Windows does not fork
     os.register_at_fork(after_in_child=_connections.clear)  # the threads and sessions are the parent's

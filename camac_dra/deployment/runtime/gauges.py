@@ -14,8 +14,9 @@ import threading
 from collections.abc import Mapping, Sequence
 
 import numpy as np
-import ray
 from ray.util import metrics
+
+from camac_dra.utils.cluster.ray_internals import metrics_export_seconds
 
 
 def refresh_seconds() -> float:
@@ -23,8 +24,7 @@ def refresh_seconds() -> float:
 
     The export period is 10 s by default and is never shorter than 1 s.
     """
-    milliseconds = ray._config.metrics_report_interval_ms()  # Ray has no public API for this
-    return max(milliseconds / 1000.0, 1.0) / 2.0
+    return max(metrics_export_seconds(), 1.0) / 2.0
 
 
 class Gauges:

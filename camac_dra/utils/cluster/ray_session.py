@@ -15,6 +15,7 @@ from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from camac_dra.utils.cluster.ray_internals import DEPRECATION_LOGGER
 from camac_dra.utils.cluster.ray_settings import (
     TOKEN,
     TOKEN_FILE,
@@ -42,7 +43,7 @@ NOISY_LOGGERS = (
     "ray.rllib.algorithms.algorithm_config",
     "ray.rllib.algorithms.sac.sac",
     "ray.tune",
-    "ray._common.deprecation",
+    DEPRECATION_LOGGER,
 )
 
 
