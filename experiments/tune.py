@@ -51,7 +51,8 @@ def _run(arguments: list[str]) -> int:
     trials = options.samples * num_grid_points(space)
     print(f"{trials} trials of {search.processes} processes each, in {folder}", flush=True)
     quiet_ray()
-    with ray_session(max(available_cores(), search.processes) - 1, options.address):
+    processes = max(available_cores(), search.processes) - 1
+    with ray_session(processes, options.address, check_memory=config.training.check_memory):
         ranked_trials = search.run(resume=options.resume)
     show(ranked_trials, list(space))
     print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")

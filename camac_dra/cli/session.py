@@ -100,7 +100,8 @@ def resolve_checkpoint_and_config(
 
     config = load_config(overrides)
     if config.model.bidding is not None:
-        trained = saved_config(text, name, trust=True).model  # safe: no referenced code is imported here
+        # Safe: nothing is imported or built here.
+        trained = saved_config(text, name, {"training.check_memory": False}, trust=True).model
         bidding = trained.bidding or "queue"
         if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
             config = load_config({**overrides, "model.bidding": bidding})
@@ -110,7 +111,7 @@ def resolve_checkpoint_and_config(
 def _check_no_training_settings(overrides: dict[str, Any]) -> None:
     """Raise `ConfigurationError` if the command line overrides a setting that only affects training."""
     for name in overrides:
-        if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
+        if re.match(r"(model|training)\.(?!evaluation_|report$|check_memory$)", name):
             raise ConfigurationError(
                 f"--{name}: is a training setting and has no effect on a trained policy. "
                 "Remove it, or train a new policy with this setting"

@@ -306,6 +306,9 @@ def saved_config(
         settings, _ = drop_retired_settings(parse_saved_settings(text, name))
     if "environment" in unused:
         settings = with_placeholders(settings)
+    if trust is not True and isinstance(training := settings.get("training"), dict):
+        # A stranger's checkpoint must not switch off the check.
+        training["check_memory"] = trust.training.check_memory if isinstance(trust, Config) else True
     config = build_config(settings, overrides)
     imported = ("model",) if "." in config.model.type and find_model_class(config.model.type) else ()
     check_code_is_trusted(config, name, trust, (*(overrides or ()), *unused, *imported))

@@ -91,9 +91,8 @@ class RunEnvironment(RLlibEnvironment):
     def __init__(self, config: EnvContext) -> None:
         """Create the environment from the `Config` in ``config["run"]``."""
         run: Config = config["run"]
-        problem = EnvContext(
-            run.environment.model_dump(), config.worker_index, num_workers=config.num_workers
-        )
+        settings = run.model_dump(include={"environment": True, "training": {"check_memory"}})
+        problem = EnvContext(settings, config.worker_index, num_workers=config.num_workers)
         super().__init__(problem, make_agreement(run))
         self.core.set_deferral_price(run.training.deferral_price)
         self.core.switch_cost = run.training.switch_cost

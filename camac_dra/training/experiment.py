@@ -109,8 +109,11 @@ class Experiment:
         training = config.training
         started = time.monotonic()
         with ExitStack() as stack:
+            processes = count_extra_processes(config)
             stack.enter_context(
-                ray_session(count_extra_processes(config), options.address, data_files(config))
+                ray_session(
+                    processes, options.address, data_files(config), check_memory=training.check_memory
+                )
             )
             if options.address is not None:
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm

@@ -312,7 +312,7 @@ class Trainer:
         self._learner.config = config
         quiet_ray()
         with ExitStack() as session:
-            session.enter_context(ray_session(training.num_workers))
+            session.enter_context(ray_session(training.num_workers, check_memory=training.check_memory))
             factory = vector_factory(config)
             algorithm = ArrayAlgorithm(config, factory, self._learner, central=True)
             session.callback(algorithm.stop)
@@ -363,7 +363,9 @@ class Trainer:
         """
         check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
-        estimate_episode(self.config, num_episodes).check_requirements(f"num_episodes {num_episodes}")
+        estimate_episode(self.config, num_episodes).check_requirements(
+            f"num_episodes {num_episodes}", check_memory=self.config.training.check_memory
+        )
         seed = self.config.training.evaluation_seed
         policy = self._policy_for(action_mode)
         self._sync_environment()

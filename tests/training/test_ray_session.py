@@ -204,3 +204,13 @@ def test_unusable_address_is_rejected_before_ray_init(started, monkeypatch, answ
             pass
     assert "token" not in str(refused.value)
     assert not started
+
+
+def test_too_many_processes_for_the_memory_start_only_without_the_check(
+    started: list[dict[str, Any]],
+) -> None:
+    with pytest.raises(ConfigurationError, match=r"training\.check_memory"), ray_session(10**6):
+        pass
+    assert started == []
+    with ray_session(10**6, check_memory=False):
+        assert len(started) == 1

@@ -207,7 +207,7 @@ def _connect(
     )
     stack.callback(close_plant, plant, failures)
     say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
-    stack.enter_context(ray_session(0 if request.rule else 1))
+    stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
     return plant
 
 

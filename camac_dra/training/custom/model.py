@@ -47,7 +47,8 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     merged = copy.copy(source) if isinstance(source, dict) else dict(source)
     problem = env.core.config
     if source.get("environment"):  # a section in a file may be empty
-        section = environment_section(source["environment"])
+        unchecked = {"training": {"check_memory": False}}  # checked below, with the user's setting
+        section = environment_section({"environment": source["environment"], **unchecked})
         _check_same_environment(problem, section, section.model_fields_set - {"agreement"})
     # Describe the model itself, so that `load_policy` can rebuild it from a checkpoint.
     model_config = model.get_config()

@@ -349,14 +349,14 @@ _ADDED_SETTINGS = (
 def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
     """Return the configuration as JSON values keyed by section, for comparison with another configuration.
 
-    The training settings named in ``left_out`` are omitted. So are the settings that were added after the
-    first release, if they have their defaults, so that earlier work keeps its identity.
+    ``training.check_memory`` and the training settings in ``left_out`` are omitted. So are the settings that
+    were added after the first release, if they have their defaults, so that earlier work keeps its identity.
     """
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
     data["training"]["evaluation_interval"] = config.training.min_evaluation_interval  # auto trains alike
-    for name in left_out:
+    for name in (*left_out, "check_memory"):
         del data["training"][name]
     for path in _ADDED_SETTINGS:
         parent, _, name = path.rpartition(".")

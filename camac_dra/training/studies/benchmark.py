@@ -223,7 +223,8 @@ def execute_runs(
     for run in runs:
         if (run.path / CONFIG).exists():
             text = (run.path / CONFIG).read_text(encoding="utf-8")
-            both = saved_config(text, str(run.path / CONFIG), trust=True), run.config  # imports nothing
+            unchecked = {"training.check_memory": False}  # nothing is imported or built
+            both = saved_config(text, str(run.path / CONFIG), unchecked, trust=True), run.config
             check_same_settings(
                 run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both)
             )
@@ -239,8 +240,10 @@ def execute_runs(
     ]
     max_workers = max(run.config.training.num_workers for run in pending.values())
     files = [file for run in pending.values() for file in data_files(run.config)]
+    processes = max(available_cores() - 1, max_workers)
+    check_memory = all(run.config.training.check_memory for run in pending.values())
     with ExitStack() as stack:
-        stack.enter_context(ray_session(max(available_cores() - 1, max_workers), address, files))
+        stack.enter_context(ray_session(processes, address, files, check_memory=check_memory))
         shared = None
         if address is not None:
             largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config

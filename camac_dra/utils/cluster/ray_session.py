@@ -48,7 +48,9 @@ NOISY_LOGGERS = (
 
 
 @contextmanager
-def ray_session(processes: int, address: str | None = None, files: Iterable[str] = ()) -> Iterator[None]:
+def ray_session(
+    processes: int, address: str | None = None, files: Iterable[str] = (), *, check_memory: bool = True
+) -> Iterator[None]:
     """Run the block with Ray, either on the cluster at ``address`` or on a new local instance.
 
     A local instance is sized for ``processes`` worker processes. Ray is not started if ``processes`` is 0 and
@@ -56,8 +58,8 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
     left running. The data files in ``files`` are shipped to the cluster's nodes.
 
     Raises:
-        ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or this machine
-            has too little memory for the requested number of processes.
+        ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or, with
+            ``check_memory``, this machine has too little memory for the processes.
     """
     set_environment_defaults()
     if (processes == 0 and address is None) or import_module("ray").is_initialized():
@@ -68,7 +70,8 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
     from camac_dra.utils.cluster.nodes import check_nodes
 
     if address is None:
-        ResourceEstimate(processes * PROCESS).check_requirements(f"training.num_workers {processes}")
+        needs = ResourceEstimate(processes * PROCESS)
+        needs.check_requirements(f"training.num_workers {processes}", check_memory=check_memory)
         # Declare a logical CPU for every process, even with fewer cores; otherwise Ray would wait forever.
         _start(max(processes + 1, available_cores()))
     else:

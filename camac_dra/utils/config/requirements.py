@@ -64,30 +64,34 @@ class ResourceEstimate:
     memory: float
     seconds: float = 0.0
 
-    def excess(self) -> float:
+    def excess(self, check_memory: bool = True) -> float:
         """Return the larger of two ratios: estimated memory to its limit, and estimated time to its limit.
 
-        A result above 1 means that at least one limit is exceeded.
+        A result above 1 means that at least one limit is exceeded. Memory counts only with ``check_memory``.
         """
-        memory = memory_bytes()
+        memory = memory_bytes() if check_memory else None
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
         )
 
-    def check_requirements(self, cause: str, to_lower: Sequence[str] = ()) -> None:
+    def check_requirements(
+        self, cause: str, to_lower: Sequence[str] = (), *, check_memory: bool = True
+    ) -> None:
         """Raise ``ConfigurationError`` if the estimate exceeds the memory limit or the time limit.
 
         The error message starts with ``cause``, which names the setting or argument that is to blame. The
         message also advises the user to lower the settings named in ``to_lower``.
         """
-        if self.excess() > 1.0:
-            memory = memory_bytes()
+        if self.excess(check_memory) > 1.0:
+            memory = memory_bytes() if check_memory else None
             memory_limit = (
                 ""
                 if memory is None
                 else f"The memory limit is {MEMORY_FRACTION:.0%} of this machine's {gib(memory)}. "
             )
             advice = f". Settings to lower: {', '.join(to_lower)}" if to_lower else ""
+            if self.excess(check_memory=False) <= 1.0:
+                advice = f". Memory is estimated: to run anyway, set training.check_memory to false{advice}"
             raise ConfigurationError(
                 f"{cause}: the run is too large. It would need about {gib(self.memory)} of memory and "
                 f"{duration(self.seconds)} to produce a first result. {memory_limit}The time limit is "
@@ -103,11 +107,13 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
             estimate, the limits and the settings to lower.
     """
     needs = estimate(config)
-    if needs.excess() <= 1.0:
+    check_memory = config.training.check_memory
+    excess = needs.excess(check_memory)
+    if excess <= 1.0:
         return
 
     def excess_with(path: str, value: object) -> float:
-        return estimate(config.with_value(path, value)).excess()
+        return estimate(config.with_value(path, value)).excess(check_memory)
 
     sizes = [path for path in settings() if isinstance(config.value_at(path), int | float | list)]
     sizes.append("environment.patience")  # also if it is a duration, or given by agent
@@ -125,11 +131,9 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
     uses_total = config.training.total_envs is not None and config.training.num_envs is None
     unused = "training.num_envs" if uses_total else "training.total_envs"
     lowered = {path: excess_with(path, minimum) for path, minimum in MINIMUM_VALUES.items() if path != unused}
-    helpful = [
-        path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * needs.excess()
-    ]
+    helpful = [path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * excess]
     aliases = [alias for alias, path in TWO_NAMES if path == worst]  # the user may have written only that
-    needs.check_requirements(cause, [*aliases, *helpful])
+    needs.check_requirements(cause, [*aliases, *helpful], check_memory=check_memory)
 
 
 def estimate_episode(

@@ -114,6 +114,12 @@ class TrainingConfig(Section):
         resumable=True,
     )
     torch_threads: Count = setting(1, "Set the number of PyTorch threads per process.", resumable=True)
+    check_memory: bool = setting(
+        True,
+        "Refuse a run that is estimated to need over 80 % of the memory. A checkpoint's value counts only "
+        "with --trust, so repeat the setting for resume, evaluate and deploy.",
+        resumable=True,
+    )
 
     batch_size: Count = setting(
         2048,
