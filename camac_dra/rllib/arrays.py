@@ -30,13 +30,13 @@ from ray.rllib.utils import force_list
 from camac_dra.rllib.env_runner import RECURRENT_UNSUPPORTED, ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module
 from camac_dra.rllib.failures import raise_reported_errors
+from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.modules import is_recurrent
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
 
-CONNECTORS = ("_env_to_module_connector", "_module_to_env_connector", "_learner_connector")
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
 # propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.
@@ -93,12 +93,8 @@ class _Arrays(AlgorithmConfig):
                 "the environment that vectorized(config, num_envs, seed) returns. Override the vectorized "
                 f"method too, or use {base_name}"
             )
-        for connector in CONNECTORS:
-            if getattr(self, connector) is not None:
-                yield (
-                    f"{connector[1:]}: {name} does not call connectors. Remove this setting, or use "
-                    f"{base_name}"
-                )
+        for connector in custom_connectors(self):
+            yield f"{connector}: {name} does not call connectors. Remove this setting, or use {base_name}"
         callback_classes = [_callback_class(callback) for callback in force_list(self.callbacks_class)]
         for method in NEVER_CALLED:
             default_hook = getattr(RLlibCallback, method)

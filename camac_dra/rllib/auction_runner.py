@@ -24,6 +24,7 @@ from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.auction_episodes import AuctionEpisodes, Bids, conflict_columns, rollout_advantages
 from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 from camac_dra.utils.schema.algorithms import AUCTION_RULES
@@ -53,9 +54,9 @@ class AuctionEnvRunner(ArrayEnvRunner):
         **kwargs: Any,
     ) -> list[Any]:
         core = self._checked_core()
-        if self._needs_initial_reset:
+        if needs_reset(self):
             self._reset_all()
-            self._needs_initial_reset = False
+            set_needs_reset(self, False)
         episodes = num_episodes or (num_timesteps or 0) / core.episode_length
         return [self._play(core, explore) for _ in range(math.ceil(episodes / self.num_envs))]
 
@@ -130,7 +131,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
     def _scores(self, module: BidderModule, observations: np.ndarray) -> np.ndarray:
         if not len(observations):
             return np.zeros(0, np.float32)
-        batch = {Columns.OBS: torch.from_numpy(observations).to(self._device)}
+        batch = {Columns.OBS: torch.from_numpy(observations).to(runner_device(self))}
         scores = module.scores(batch).cpu().numpy()
         if not np.isfinite(scores).all():
             raise TrainingDivergedError("the bidding network's scores must be finite, got NaN or infinity")

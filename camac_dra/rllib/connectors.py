@@ -25,6 +25,7 @@ from torch import nn
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import GaussianHead, SquashedGaussianHead
 from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.internals import connector_pipelines
 from camac_dra.utils.errors import CapabilityError
 
 Weights = dict[str, torch.Tensor]
@@ -82,8 +83,7 @@ def inspect_connectors(runner: Any) -> Connectors:
                 f"{setting}: must be True to save a checkpoint, because checkpoints require RLlib's default "
                 f"connectors. Train with this setting enabled, or {USE_RLLIB}"
             )
-    inputs = _flatten_pipeline(runner._env_to_module)
-    outputs = _flatten_pipeline(runner._module_to_env)
+    inputs, outputs = map(_flatten_pipeline, connector_pipelines(runner))
     _check_pipeline("env_to_module_connector", inputs, _DEFAULT_ENV_TO_MODULE, _SAVED_PREPROCESSORS)
     _check_pipeline("module_to_env_connector", outputs, _DEFAULT_MODULE_TO_ENV, ())
     filters = [connector for connector in inputs if isinstance(connector, env_to_module.MeanStdFilter)]

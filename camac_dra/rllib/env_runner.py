@@ -31,6 +31,14 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module, get_agent_modules
 from camac_dra.rllib.failures import ReportingEnvRunner
+from camac_dra.rllib.internals import (
+    log_episode,
+    needs_reset,
+    runner_callbacks,
+    runner_device,
+    runner_seed,
+    set_needs_reset,
+)
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
@@ -103,11 +111,12 @@ class ArrayEnvRunner(ReportingEnvRunner):
             )
         # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.
         entropy = None if settings.get("seed") is None else [settings["seed"], self.worker_index or 0]
-        seed = np.random.SeedSequence(entropy if self._seed is None else self._seed).generate_state(1)[0]
+        own_seed = runner_seed(self)
+        seed = np.random.SeedSequence(entropy if own_seed is None else own_seed).generate_state(1)[0]
         core = self._make_core(dict(settings), int(seed))
         self.env = ArrayEnv(core)
         self._credit = RewardCredit.of(core, self.config.gamma)
-        self._needs_initial_reset = True
+        set_needs_reset(self, True)
         self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
         context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
         self._run_callbacks("on_environment_created", env_context=context)
@@ -154,9 +163,9 @@ class ArrayEnvRunner(ReportingEnvRunner):
         )
         core = self.env.core
         by_episode = num_episodes is not None
-        if force_reset or by_episode or self._needs_initial_reset:
+        if force_reset or by_episode or needs_reset(self):
             self._reset_all()
-        self._needs_initial_reset = by_episode
+        set_needs_reset(self, by_episode)
         target = int(num_episodes or num_timesteps or 0)
         by_agent = self.config.count_steps_by == "agent_steps"
         columns: list[dict[str, np.ndarray]] = []
@@ -224,10 +233,11 @@ class ArrayEnvRunner(ReportingEnvRunner):
     ) -> dict[str, np.ndarray]:
         """Return the actions (B, N, ...) and the other policy outputs that the learners need."""
         columns: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
+        device = runner_device(self)
         for name, agents in agents_by_module(self._modules):
-            batch = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1).to(self._device)}
+            batch = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1).to(device)}
             if masks is not None:
-                batch[MASK] = torch.from_numpy(masks[:, agents]).flatten(0, 1).to(self._device)
+                batch[MASK] = torch.from_numpy(masks[:, agents]).flatten(0, 1).to(device)
             module = self.module[name]
             outputs = (module.forward_exploration if explore else module.forward_inference)(batch)
             distribution_class = (
@@ -279,7 +289,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             active_steps = dict(zip(agents, self._active_steps[index].tolist(), strict=True))
             seconds = now - self._episode_starts[index]
             length = int(self._episode_lengths[index])
-            self._log_episode_metrics(length, sum(returns), seconds, by_agent, by_module, active_steps)
+            log_episode(self, length, seconds, by_agent, by_module, active_steps)
 
     def _log_step_counts(self, env_steps: int, agent_steps: list[int]) -> None:
         counts: dict[tuple[str, str, tuple[str, ...]], int]
@@ -298,5 +308,5 @@ class ArrayEnvRunner(ReportingEnvRunner):
         functions = getattr(self.config, f"callbacks_{name}")
         arguments |= {"env_runner": self, "metrics_logger": self.metrics, "env": self.env}
         make_callback(
-            name, callbacks_objects=self._callbacks, callbacks_functions=functions, kwargs=arguments
+            name, callbacks_objects=runner_callbacks(self), callbacks_functions=functions, kwargs=arguments
         )

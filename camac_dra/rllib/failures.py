@@ -15,6 +15,7 @@ from typing import Any
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
+from camac_dra.rllib.internals import watch_remote_results
 from camac_dra.utils.errors import CamacError
 
 
@@ -51,14 +52,9 @@ def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:
     """
     for group in (algorithm.env_runner_group, algorithm.eval_env_runner_group):
         if group is not None:
-            # All results of remote calls pass through this method, and RLlib has no public hook for them.
-            manager = group._worker_manager
-            manager._fetch_result = partial(_fetch_or_raise, manager._fetch_result)
+            watch_remote_results(group, _raise_if_error)
 
 
-def _fetch_or_raise(fetch: Callable[..., Any], **kwargs: Any) -> Any:
-    ready, results = fetch(**kwargs)
-    for result in results:
-        if result.ok and isinstance(result.get(), CamacError):
-            raise result.get()
-    return ready, results
+def _raise_if_error(result: Any) -> None:
+    if isinstance(result, CamacError):
+        raise result

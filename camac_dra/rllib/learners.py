@@ -15,6 +15,7 @@ from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
 from camac_dra.rllib.episodes import LOWER_BIDS
+from camac_dra.rllib.internals import make_train_batch
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -80,7 +81,7 @@ class InStep(MaskedLoss):
         modules = {}
         failure = None
         try:
-            batch = self._make_batch_if_necessary(training_data=training_data)
+            batch = make_train_batch(self, training_data)
             modules = {
                 n: rows for n, rows in batch.policy_batches.items() if self.should_module_be_updated(n, batch)
             }
@@ -90,7 +91,7 @@ class InStep(MaskedLoss):
         # Count the minibatches needed to cover each module's rows; 0 if it has no valid rows.
         rows = [_valid_rows(modules.get(name, {})) for name in names]
         needed = [(num_epochs * amount + size - 1) // size if amount else 0 for amount in rows]
-        maxima = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self._device)
+        maxima = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self.device)
         if self.config.num_learners > 1:
             torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
         stop, *needed = maxima.tolist()

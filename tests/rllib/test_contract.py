@@ -1,5 +1,6 @@
 """Tests of the assumptions that ``camac_dra/rllib/`` makes about RLlib. Run these first when upgrading Ray:
-``python -m pytest tests/rllib/test_contract.py``. Then run all tests, and widen the range in ``setup.py``.
+``python -m pytest tests/rllib/test_contract.py tests/rllib/test_internals.py``. Then run all tests, and widen
+the range in ``setup.py``.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from ray.rllib.utils.metrics.metrics_logger import MetricsLogger
 from ray.rllib.utils.minibatch_utils import MiniBatchCyclicIterator, ShardEpisodesIterator
 from ray.rllib.utils.spaces.space_utils import unsquash_action
 
-from camac_dra.rllib.arrays import CONNECTORS, NEVER_CALLED, ArraysToSequences
+from camac_dra.rllib.arrays import NEVER_CALLED, ArraysToSequences
 from camac_dra.rllib.modules import MODULES
 from tests.rllib.small import KINDS, small
 from tests.rllib.test_episodes import episodes
@@ -59,19 +60,13 @@ def test_env_runner_has_the_hooks_used_by_the_array_runner() -> None:
     assert set(parameters(MultiAgentEnvRunner._sample)) == {
         *("self", "num_timesteps", "num_episodes", "explore", "random_actions", "force_reset")
     }
-    log_parameters = parameters(MultiAgentEnvRunner._log_episode_metrics)
-    assert log_parameters == ["self", "length", "ret", "sec", "agents", "modules", "agent_steps"]
-    source = inspect.getsource(MultiAgentEnvRunner)
-    for name in ("_callbacks", "_device", "_seed", "_needs_initial_reset"):
-        assert f"self.{name}" in source
     assert {"callbacks_objects", "callbacks_functions", "kwargs"} <= set(
         inspect.signature(make_callback).parameters
     )
 
 
-def test_config_has_the_connector_and_callback_attributes() -> None:
+def test_config_has_the_callback_attributes() -> None:
     config = KINDS["PPO"]()
-    assert [getattr(config, name) for name in CONNECTORS] == [None] * 3
     for name in NEVER_CALLED:
         assert getattr(config, f"callbacks_{name}") is None
         assert callable(getattr(RLlibCallback, name))
@@ -82,7 +77,6 @@ def test_learner_has_the_hooks_used_for_synchronisation() -> None:
     assert {"training_data", "num_total_minibatches", "num_epochs", "minibatch_size"} <= set(iterate)
     loss = inspect.signature(TorchLearner.compute_loss_for_module).parameters
     assert set(loss) == {"self", "module_id", "config", "batch", "fwd_out"}
-    assert "training_data" in inspect.signature(TorchLearner._make_batch_if_necessary).parameters
 
 
 def test_iterator_yields_the_requested_number_of_minibatches() -> None:

@@ -1,0 +1,93 @@
+"""All uses of RLlib's private names other than overrides, each with the reason why no public API will do.
+
+``tests/rllib/test_internals.py`` checks each against the installed RLlib.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import torch
+from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.core.learner.learner import Learner
+from ray.rllib.core.learner.training_data import TrainingData
+from ray.rllib.env.env_runner_group import EnvRunnerGroup
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+from ray.rllib.policy.sample_batch import MultiAgentBatch
+
+
+def custom_connectors(config: AlgorithmConfig) -> list[str]:
+    """Return the names of the connector settings that the user has set. RLlib has only setters for them."""
+    settings = {
+        "env_to_module_connector": config._env_to_module_connector,
+        "module_to_env_connector": config._module_to_env_connector,
+        "learner_connector": config._learner_connector,
+    }
+    return [name for name, factory in settings.items() if factory is not None]
+
+
+def connector_pipelines(runner: MultiAgentEnvRunner) -> tuple[Any, Any]:
+    """Return the env-to-module and module-to-env pipelines. `get_state` lacks the connectors' classes."""
+    return runner._env_to_module, runner._module_to_env
+
+
+def runner_seed(runner: MultiAgentEnvRunner) -> int | None:
+    """Return the seed that RLlib derives from ``config.seed`` for this runner, and does not publish."""
+    return runner._seed
+
+
+def runner_device(runner: MultiAgentEnvRunner) -> torch.device:
+    """Return the device of the runner's modules. Only learners have a public property for it."""
+    return runner._device
+
+
+def runner_callbacks(runner: MultiAgentEnvRunner) -> list[Any]:
+    """Return the callback objects. New ones from the configuration would not share their state."""
+    return runner._callbacks
+
+
+def needs_reset(runner: MultiAgentEnvRunner) -> bool:
+    """Return whether the next sample begins new episodes, which `Algorithm.remove_module` can ask for."""
+    return runner._needs_initial_reset
+
+
+def set_needs_reset(runner: MultiAgentEnvRunner, needed: bool) -> None:
+    """Set the flag that `needs_reset` returns."""
+    runner._needs_initial_reset = needed
+
+
+def log_episode(
+    runner: MultiAgentEnvRunner,
+    length: int,
+    seconds: float,
+    agent_returns: dict[str, float],
+    module_returns: dict[str, float],
+    agent_steps: dict[str, int],
+) -> None:
+    """Log an episode with RLlib's keys and windows. Its public ``get_metrics`` needs episode objects."""
+    total = sum(agent_returns.values())
+    runner._log_episode_metrics(length, total, seconds, agent_returns, module_returns, agent_steps)
+
+
+def make_train_batch(learner: Learner, training_data: TrainingData) -> MultiAgentBatch:
+    """Run the learner's connectors. The public ``update`` would also learn from the batch."""
+    return learner._make_batch_if_necessary(training_data=training_data)
+
+
+def watch_remote_results(group: EnvRunnerGroup, watch: Callable[[Any], None]) -> None:
+    """Call ``watch`` with the value of each successful remote call to ``group``, before RLlib uses it.
+
+    RLlib has no hook for these values. Only this group is patched, and errors of ``watch`` reach its caller.
+    """
+    manager = group._worker_manager
+    fetch = manager._fetch_result
+
+    def fetch_and_watch(**kwargs: Any) -> Any:
+        ready, results = fetch(**kwargs)
+        for result in results:
+            if result.ok:
+                watch(result.get())
+        return ready, results
+
+    manager._fetch_result = fetch_and_watch
