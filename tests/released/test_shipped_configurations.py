@@ -1,0 +1,36 @@
+"""A shipped configuration keeps its settings and data: better ones get a new name.
+
+``run_names.json`` has the name that ``--storage`` derives from each, with every default filled in. To add new
+configurations and sizes, run ``python -m tests.released.test_shipped_configurations``.
+"""
+
+from __future__ import annotations
+
+import json
+import tempfile
+from pathlib import Path
+
+from camac_dra.training.persistence.storage import stored
+from camac_dra.utils.config.config_file import read_config_file
+from camac_dra.utils.config.config_loader import SHIPPED, build_config
+
+RELEASED = Path(__file__).with_name("run_names.json")
+
+
+def run_names() -> dict[str, str | None]:
+    names = {}
+    with tempfile.TemporaryDirectory() as folder:
+        for name, file in SHIPPED.items():
+            for size in (None, *read_config_file(file)[0].get("sizes", ())):
+                with stored(build_config(name, {"training.name": None}, size), folder) as run:
+                    names[f"{name} --size {size}" if size else name] = run.config.training.name
+    return names
+
+
+def test_shipped_configurations_keep_the_names_of_their_runs() -> None:
+    assert run_names() == json.loads(RELEASED.read_text())
+
+
+if __name__ == "__main__":
+    known = json.loads(RELEASED.read_text()) if RELEASED.exists() else {}
+    RELEASED.write_text(json.dumps(run_names() | known, indent=1, sort_keys=True) + "\n")
