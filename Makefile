@@ -47,7 +47,8 @@ $(installed_torch): requirements.txt | $(bin)/python
 	@$(bin)/python install_torch.py --build $(TORCH_BUILD)
 	@touch $@
 
-$(libraries): requirements.txt setup.py $(installed_torch)
+# __init__.py has the version, which a cluster compares with the installed one.
+$(libraries): requirements.txt setup.py camac_dra/__init__.py $(installed_torch)
 	@echo "Installing into $(VENV); once, this takes a few minutes"
 	@$(pip) -r requirements.txt
 	@$(pip) --no-deps --no-build-isolation --editable .

@@ -1,6 +1,6 @@
 # Installs the project on Ray's official image, for KubeRay. Run this from the project's folder:
 #
-#   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.2.0 . && docker push REGISTRY/camac-dra:0.2.0
+#   docker build -f cluster/Dockerfile -t REGISTRY/camac-dra:0.3.0 . && docker push REGISTRY/camac-dra:0.3.0
 #
 # For GPUs, add --build-arg PLATFORM=gpu. The image's Ray version must match requirements.txt.
 ARG PLATFORM=cpu
