@@ -78,7 +78,7 @@ def test_quick_start_runs(
 
 
 DOCS = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
-PAGES = ["README.md", "CHANGELOG.md", "cluster/README.md", *DOCS]
+PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "cluster/README.md", *DOCS]
 
 
 @pytest.mark.parametrize("page", PAGES)

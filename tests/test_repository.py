@@ -273,6 +273,20 @@ def test_configurations_are_standard_yaml(root: Path) -> None:
         assert isinstance(yaml.safe_load(path.read_text()), dict), path
 
 
+def test_image_tags_and_the_table_of_releases_have_the_current_version(root: Path) -> None:
+    texts = [file.read_text() for file in (root / "cluster").iterdir() if file.is_file()]
+    assert set(re.findall(r"REGISTRY/camac-dra:([\d.]+)", "".join(texts))) == {camac_dra.__version__}
+    assert f"\n| {camac_dra.__version__} |" in (root / "docs" / "compatibility.md").read_text()
+
+
+def test_pre_commit_runs_the_linters_of_make_lint(root: Path) -> None:
+    recipe = re.search(r"^lint:.*?\n\n", (root / "Makefile").read_text(), re.MULTILINE | re.DOTALL)[0]
+    linters = re.findall(r"\$\(bin\)/(.*?)(?: \$\(code\))? \|\|", recipe)
+    (local,) = yaml.safe_load((root / ".pre-commit-config.yaml").read_text())["repos"]
+    hooks = [hook["entry"].removesuffix(" --force-exclude") for hook in local["hooks"]]
+    assert hooks == [f".venv/bin/{linter}" for linter in linters]
+
+
 def test_changelog_and_license_are_up_to_date(root: Path) -> None:
     assert f"## {camac_dra.__version__}" in (root / "CHANGELOG.md").read_text()
     license_text = (root / "LICENSE").read_text()
