@@ -61,7 +61,7 @@ def commands(text: str) -> list[list[str]]:
 
 def test_examples_are_extracted_from_the_docs() -> None:
     assert len(BLOCKS) >= 10
-    assert len(CUSTOM_EXAMPLES) == 4
+    assert len(CUSTOM_EXAMPLES) == 5
 
 
 @pytest.mark.slow

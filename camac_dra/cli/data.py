@@ -41,7 +41,6 @@ def with_data(
     from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
 
     scenario = dynamics_class(config.environment)
-    config = config.with_value("environment", config.environment.with_defaults_of(scenario))
     settings = list(_dotted_names(overrides))
     chosen = config if path is None else _select_file(config, path, settings, trains=trains)
     if not is_stored or path is not None or any(name.startswith("environment") for name in settings):

@@ -14,6 +14,7 @@ from enum import Enum
 import numpy as np
 
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.observations import observer_spec
 
 MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as a unit error or a glitch
 _OVERFLOW_PRICE = 1e15  # a larger price risks overflow when it is squared in single precision
@@ -85,8 +86,8 @@ class LivePrice:
         self.incidents: Counter[str] = Counter()
         traced = problem.dynamics.has_price_trace
         self._mean = problem.mean_weight
-        # Agents that forecast work with any unit and offset, so the weights say nothing about their prices.
-        self._on_weight_scale = traced and problem.observation_type != "forecast"
+        # If prices may have any unit and offset, the weights say nothing about them.
+        self._on_weight_scale = traced and not observer_spec(problem.observation_type).scales_prices
         self._limit = MAX_PRICE * self._mean if self._on_weight_scale else _OVERFLOW_PRICE
         self._traced = traced
         # Only agents that observe slack need a price from the start; all others see 0 without a source.

@@ -23,7 +23,7 @@ from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.traces import KINDS
+from camac_dra.utils.schema.scenarios import KINDS
 
 if TYPE_CHECKING:
     from camac_dra.utils.shop import Schedule
@@ -61,6 +61,9 @@ class Dynamics(ABC):
 
     Attributes:
         has_patience: whether the scenario supports deadlines (``environment.patience``).
+        has_price_trace: whether a subclass of `Queues` replays recorded prices. Agents may then bid from
+            forecasts, and policies are compared by their savings.
+        length_option: the option under ``evaluation`` that sets the length of a held-out episode, if any.
         makes_schedules: whether this is a `JobShop`, whose policies are judged by their `schedules`.
         closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
@@ -75,6 +78,8 @@ class Dynamics(ABC):
     """
 
     has_patience: ClassVar[bool] = False
+    has_price_trace: ClassVar[bool] = False
+    length_option: ClassVar[str | None] = None
     makes_schedules: ClassVar[bool] = False
     closing_advice: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
@@ -249,7 +254,7 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
         ConfigurationError: the scenario's dotted path does not name a `Dynamics` subclass.
     """
     kind = problem.dynamics.kind
-    cls = import_callable(KINDS.get(kind, kind), "environment.dynamics.kind")
+    cls = import_callable(KINDS[kind].path if kind in KINDS else kind, "environment.dynamics.kind")
     if not (isinstance(cls, type) and issubclass(cls, Dynamics)):
         raise ConfigurationError(
             f"environment.dynamics.kind: must be one of {', '.join(KINDS)}, or the dotted path of a "

@@ -16,6 +16,9 @@ if TYPE_CHECKING:
     from camac_dra.models.acting import JointPolicy as JointPolicy
     from camac_dra.models.base import BaseModel as BaseModel
     from camac_dra.models.base import load_model as load_model
+    from camac_dra.models.deciding import Decider as Decider
+    from camac_dra.models.deciding import Heard as Heard
+    from camac_dra.models.deciding import Prepared as Prepared
     from camac_dra.models.dqn_agent import DQNAgent as DQNAgent
     from camac_dra.models.factory import as_policy as as_policy
     from camac_dra.models.networks.attention import AttentionNetwork as AttentionNetwork
@@ -31,9 +34,12 @@ _MODULES = {
     "BaseModel": "base",
     "CommunicationNetwork": "networks.communication",
     "DQNAgent": "dqn_agent",
+    "Decider": "deciding",
     "GraphNeuralNetwork": "networks.graph",
+    "Heard": "deciding",
     "JointPolicy": "acting",
     "PolicyNetwork": "policy_network",
+    "Prepared": "deciding",
     "QNetwork": "value_networks",
     "ValueNetwork": "value_networks",
     "as_policy": "factory",

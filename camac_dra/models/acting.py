@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -12,8 +13,15 @@ import torch
 from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
+from camac_dra.models.deciding import (
+    Audience,
+    Decider,
+    JointDecider,
+    SilentDecider,
+    decide_together,
+    merge_groups,
+)
 from camac_dra.models.distributions import ActionDistribution
-from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
     EntityScaler,
     ObservationScaler,
@@ -88,7 +96,53 @@ class JointPolicy:
     @property
     def forecasts(self) -> bool:
         """Whether the agents bid from forecasts, which they share with the others in the same call."""
-        return isinstance(getattr(self.actors[0], "torso", None), ForecastNetwork)
+        return getattr(getattr(self.actors[0], "torso", None), "forecasts", False)
+
+    # Decisions with messages
+
+    @property
+    def audience(self) -> Audience:
+        """The receivers of each agent's message in a deployment: ``nobody``, ``neighbours`` or ``everyone``.
+
+        Training computes a neighbour's message from a ``graph`` observation, with the receiver's weights.
+        The sender can compute the same message only if all agents share one policy. Otherwise nothing is
+        sent, and each agent decides from its observation, as in training.
+        """
+        first = self.actors[0]  # all policies have the same design
+        decider = first.make_decider() if isinstance(first, Actor) else None
+        if decider is None:
+            return "nobody"
+        audience = check_one_of(
+            "a decider's audience", decider.audience, ("neighbours", "everyone"), ModelError
+        )
+        is_shared_graph = len(self.actors) == 1 and len(first.input_shape) == 2
+        return audience if audience == "everyone" or is_shared_graph else "nobody"
+
+    @torch.no_grad()
+    def decider(self, agents: np.ndarray | None = None) -> Decider:
+        """Return the decider of ``agents``, by default all. It gives the same actions as `actions`.
+
+        Call this again after a change of the weights.
+        """
+        if self.audience == "nobody":
+            return SilentDecider(partial(self.actions, agents=agents))
+        self._stop_training()
+        return self._joint_decider(
+            agents, 1, lambda inputs: self.choose(inputs, agents, None, self.action_mode)
+        )
+
+    def _joint_decider(
+        self, agents: np.ndarray | None, num_envs: int, choose: Callable[[torch.Tensor], np.ndarray]
+    ) -> JointDecider:
+        groups: list[tuple[Any, Any]] = [
+            (selector, actor.make_decider()) for selector, _, actor in self._agents_by_actor(agents, num_envs)
+        ]
+        return JointDecider(groups, choose)
+
+    def _stop_training(self) -> None:
+        for actor in self.actors:
+            if actor.training:  # dropout and population perturbations apply only in training
+                actor.eval()
 
     # Most likely or sampled actions
 
@@ -169,9 +223,7 @@ class JointPolicy:
             ModelError: an action distribution contains NaN, or the number of agents is wrong.
         """
         mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
-        for actor in self.actors:
-            if actor.training:  # dropout and population perturbations apply only in training
-                actor.eval()
+        self._stop_training()
         indices = None if agents is None else np.asarray(agents, int)
         if self.team is None:
             observations = np.asarray(observations, np.float32)
@@ -183,8 +235,6 @@ class JointPolicy:
                     f"{np.shape(observations)}. For some of the agents, pass their indices as agents"
                 )
             observations = self.team.network_inputs(np.asarray(observations), indices)
-        if self.forecasts:  # bids need no distribution
-            return self._forecast_bids(observations, indices)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
 
@@ -229,8 +279,11 @@ class JointPolicy:
 
     def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
         """Return the networks' outputs (B, n, O), and update any recurrent hidden state."""
-        if self.forecasts:
-            return torch.from_numpy(self._forecast_bids(observations.numpy(), agents)).flatten(2)
+        if self.audience == "everyone":  # no observation holds these messages
+            decider = self._joint_decider(agents, len(observations), torch.Tensor.numpy)
+            return torch.from_numpy(decide_together(decider, observations.cpu().numpy())).to(
+                observations.device
+            )
         parts = []
         for selector, team_indices, actor in self._agents_by_actor(agents, len(observations)):
             observed = observations[:, selector]
@@ -243,19 +296,7 @@ class JointPolicy:
             else:
                 inputs = actor(rows)  # (O, rows)
             parts.append((selector, from_rows(inputs.t(), shape, size)))
-        return _scatter(parts)
-
-    def _forecast_bids(self, observations: np.ndarray, agents: np.ndarray | None) -> np.ndarray:
-        """Return the bids (B, n, P, R) of agents that hear each other's forecasts before they bid."""
-        groups = [
-            (selector, actor.torso, actor.torso.view(observations[:, selector]))
-            for selector, _, actor in self._agents_by_actor(agents, len(observations))
-        ]
-        heard = np.concatenate([network.announce(view) for _, network, view in groups], axis=1)
-        bids = np.empty((*observations.shape[:2], *self.actors[0].head.action_shape), np.float32)
-        for selector, network, view in groups:
-            bids[:, selector] = network.bid(view, heard)
-        return bids
+        return merge_groups(parts)
 
     def _agents_by_actor(self, agents: np.ndarray | None, num_envs: int) -> Iterator[tuple[Any, Any, Actor]]:
         """Group ``agents``, by default all, by the actor or the stack of actors that controls them.
@@ -273,8 +314,8 @@ class JointPolicy:
         if len(positions) > 1 and (structure := acting_structure(self.actors)) != self._stacking[0]:
             self._stacking = structure, can_stack(self.actors)
         rows = {policy: num_envs * len(own) for policy, own in positions.items()}
-        # A stack of forecasters has one member for each agent.
-        is_stackable = self._stacking[1] and (not self.forecasts or len(positions) == len(requested))
+        # A stack's decider has one member for each agent.
+        is_stackable = self._stacking[1] and (len(positions) == len(requested) or self.audience == "nobody")
         for stack in plan_stacks(rows) if is_stackable else [[policy] for policy in sorted(rows)]:
             selector = np.array([position for policy in stack for position in positions[policy]])
             yield selector, requested[selector], stack_actors([self.actors[policy] for policy in stack])
@@ -485,15 +526,6 @@ def action_mode_notes(action_mode: str | None) -> list[str]:
     action, because that is the default.
     """
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
-
-
-def _scatter(parts: list[tuple[Any, torch.Tensor]]) -> torch.Tensor:
-    """Merge pairs of agents' positions and their results (B, agents, O) into one tensor (B, n, O)."""
-    selector, first = parts[0]
-    if isinstance(selector, slice):
-        return first
-    order = np.argsort(np.concatenate([selector for selector, _ in parts]))
-    return torch.cat([part for _, part in parts], dim=1)[:, order]
 
 
 def _pad_agents(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:

@@ -9,6 +9,7 @@ import torch
 from torch import nn
 
 from camac_dra.migrations.names import keep_old_names
+from camac_dra.models.deciding import Decider
 from camac_dra.models.devices import device_of
 from camac_dra.models.distributions import ActionHead
 from camac_dra.models.scaling import ObservationScaler
@@ -76,6 +77,11 @@ class Actor(nn.Module):
         """
         features, memory = self.torso.recurrent_step(self.scaled(observations), memory)
         return self.from_features(features), memory
+
+    def make_decider(self) -> Decider | None:
+        """Return the decider that the torso supplies, or None if this actor's agents send no messages."""
+        make = getattr(self.torso, "make_decider", None)
+        return None if make is None else make(self)
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
         """Reshape observations (..., *shape) to (rows, *input_shape) and normalise them."""

@@ -30,6 +30,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
+from camac_dra.models.deciding import Decider
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
@@ -63,6 +64,13 @@ class BaseModel(nn.Module, ABC):
         return self(observations)
 
     # Saving
+
+    def make_decider(self, actor: Any) -> Decider | None:
+        """Return the `Decider` with which deployed agents exchange messages, or None if they send none.
+
+        ``actor`` is the `Actor` around this model, with its ``observation_scaler`` and output layer.
+        """
+        return None
 
     def get_config(self) -> dict[str, Any]:
         """Return the constructor arguments as plain values, excluding the initialisation seed."""

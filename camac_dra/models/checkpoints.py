@@ -48,6 +48,7 @@ from camac_dra.utils.input_files import read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
+from camac_dra.utils.schema.scenarios import pin_traits
 
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"
@@ -290,7 +291,10 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 
 
 def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
-    """Parse a checkpoint's configuration text, or raise ``CheckpointError``."""
+    """Parse a checkpoint's configuration text, or raise ``CheckpointError``.
+
+    Validating the result imports none of the code that it names.
+    """
     if len(text) > MAX_CONFIG_BYTES:
         raise CheckpointError(f"{name}: {CONFIG} must be at most {MAX_CONFIG_BYTES} bytes, got {len(text)}")
     data = parse_yaml(text, name)
@@ -299,6 +303,7 @@ def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
             f"{name}: {CONFIG} must contain a mapping of sections, with top-level keys such as "
             "'environment' and 'model'"
         )
+    pin_traits(data)
     return data
 
 

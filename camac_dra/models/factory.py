@@ -18,6 +18,7 @@ from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
+from camac_dra.models.deciding import Decider
 from camac_dra.models.distributions import (
     ActionHead,
     DeterministicHead,
@@ -29,7 +30,6 @@ from camac_dra.models.distributions import (
 )
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.evaluation_mode import EvaluationMode, differentiable
-from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.models.layers import (
     MLP,
     POLICY_GAIN,
@@ -41,11 +41,10 @@ from camac_dra.models.layers import (
     make_generator,
 )
 from camac_dra.models.networks.attention import AttentionNetwork
-from camac_dra.models.networks.bidding import BiddingNetwork, CrossResourceTorso
+from camac_dra.models.networks.bidding import CrossResourceTorso
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.networks.communication import CommunicationNetwork
 from camac_dra.models.networks.graph import GraphNeuralNetwork
-from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import PolicyMapping
@@ -53,7 +52,7 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
-from camac_dra.utils.schema.algorithms import spec_for
+from camac_dra.utils.schema.algorithms import bidding_spec, spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 
 _HEADS: dict[str, Callable[[spaces.Space], ActionHead]] = {  # by `AlgorithmSpec.head`
@@ -187,13 +186,9 @@ def _build_policy_layers(
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
-        if model.bidding == "forecast":
-            return ForecastNetwork(resources), None
-        if model.bidding == "slack":
-            layers = model.hidden_sizes, model.activation
-            return SlackNetwork(resources, math.prod(shape), *layers, generator), None
+        network: Any = import_callable(bidding_spec(model.bidding).network, "model.bidding")
         body = partial(_build_bidding_body, model, resources, generator)
-        return BiddingNetwork(resources, math.prod(shape), body, generator), None
+        return network.build(model, resources, math.prod(shape), body, generator), None
     if type(head) is DeterministicHead:
         raise ConfigurationError(f"environment.action_type: 'bids' needs model.type market, got {model.type}")
     if has_network_class(model):
@@ -395,6 +390,12 @@ class ModelTorso(nn.Module):
                 f"{expected}, got {actual}"
             )
         return outputs
+
+    def make_decider(self, actor: Actor) -> Decider | None:
+        """Return the model's decider, unless the model needs its observations rearranged."""
+        if isinstance(self.model, BaseModel) and self.places is None and self.shape is None:
+            return self.model.make_decider(actor)
+        return None
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
         """Load the state dict, including the ``places`` buffer that reorders observation features.

@@ -19,7 +19,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.base import find_model_class, load_model
+from camac_dra.models.base import EntityModel, find_model_class, load_model
 from camac_dra.models.checkpoints import (
     checkpoint_folder_of,
     find_checkpoint,
@@ -28,6 +28,7 @@ from camac_dra.models.checkpoints import (
     reporting_corruption,
 )
 from camac_dra.models.factory import make_actor, wrap_in_actor
+from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
@@ -39,7 +40,7 @@ from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.model import ENTITY_MODELS, MOST_LIKELY
+from camac_dra.utils.schema.model import MOST_LIKELY
 
 Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
 
@@ -114,9 +115,6 @@ def _named_class(kind: str) -> Any:
     return None if spec.standard_actor else import_callable(spec.learner, "model.type")
 
 
-_ROW_MODELS = (*ENTITY_MODELS, "choice")
-
-
 def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
     """Load a trained policy to control the agents of the environment that ``problem`` describes.
 
@@ -130,7 +128,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
       its policy.
     - It may have a different number of neighbours if the network takes one input row per neighbour.
     - It may have different resources if ``observation_type`` is ``field``.
-    - It may have a different number of actions if ``model.type`` is ``choice``.
+    - It may have a different number of actions if the network is a `ChoiceNetwork`.
 
     If the checkpoint names code to import, that code is imported only if ``trust`` allows the import.
 
@@ -150,10 +148,13 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     may_differ = {"agents", "observations"}
     if policy.config.environment.observation_type == "field":
         may_differ.add("resources")
-    if policy.config.model.type == "choice":
+    network = getattr(policy.actors[0].torso, "model", None)
+    if isinstance(network, ChoiceNetwork):
         may_differ.add("actions")
     if differing.keys() <= may_differ:
-        obstacle = _transfer_obstacle(policy.config, policy.team, problem, new_team.observation_shape)
+        obstacle = _transfer_obstacle(
+            policy.config, policy.team, network, problem, new_team.observation_shape
+        )
         if obstacle is None:
             if len(policy.actors) > 1:
                 by_name = dict(zip(policy.team.agent_ids, policy.team.assignment, strict=True))
@@ -169,12 +170,16 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
 
 
 def _transfer_obstacle(
-    trained: Config, team: PolicyMapping, problem: EnvironmentConfig, new_shape: tuple[int, ...]
+    trained: Config,
+    team: PolicyMapping,
+    network: object,
+    problem: EnvironmentConfig,
+    new_shape: tuple[int, ...],
 ) -> str | None:
     """Return the reason why a trained policy cannot control a different set of agents, or None if it can.
 
-    ``trained`` and ``team`` describe the training run. ``problem`` is the new environment, and ``new_shape``
-    is the shape of its observations.
+    ``trained``, ``team`` and ``network`` describe the training run. ``problem`` is the new environment, and
+    ``new_shape`` is the shape of its observations.
     """
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null, since third-party observations may depend on the agents"
@@ -190,7 +195,7 @@ def _transfer_obstacle(
         )
     trained_shape = team.observation_shape
     takes_rows = (
-        trained.model.type in _ROW_MODELS
+        isinstance(network, EntityModel | ChoiceNetwork)
         and len(trained_shape) == len(new_shape) == 2
         and trained_shape[1] == new_shape[1]
     )

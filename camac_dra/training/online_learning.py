@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from pkgutil import resolve_name
 from typing import Any
 
 import numpy as np
@@ -12,12 +12,9 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.forecasting.network import ForecastNetwork
-from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.online.forecast import ForecastLearner
 from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
 from camac_dra.training.online.slack import OnlineLearner
-from camac_dra.training.starting_weights import with_starting_weights
+from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 
 __all__ = [
     "AgentLearner",
@@ -30,15 +27,19 @@ __all__ = [
     "learns_online",
     "make_online_learner",
     "make_online_settings",
-    "untrained_policy",
 ]
 
 
 def learns_online(policy: object) -> bool:
     """Return whether a policy supports online learning."""
-    return isinstance(policy, JointPolicy) and isinstance(
-        policy.actors[0].torso, ForecastNetwork | SlackNetwork
-    )
+    return isinstance(policy, JointPolicy) and _online_learner_class(policy) is not None
+
+
+def _online_learner_class(policy: JointPolicy) -> Any:
+    """Return the online learner of the policy's network or of a base class, or None if there is none."""
+    paths = {f"{base.__module__}.{base.__name__}" for base in type(policy.actors[0].torso).__mro__}
+    learner = next((spec.online_learner for spec in BIDDING_SPECS.values() if spec.network in paths), None)
+    return learner and resolve_name(learner)
 
 
 def agent_networks(policy: JointPolicy, agents: Sequence[int]) -> list[Any]:
@@ -53,23 +54,13 @@ def make_online_settings(
     """Return a policy's online learning settings. The learning rate defaults to the one used in training."""
     assert policy.config is not None
     rate = policy.config.model.learning_rate if learning_rate is None else learning_rate
-    settings = OnlineSettings(day_length(env.dynamics), rate, policy.config.training.seed)
-    return replace(settings, updates_per_day=1) if policy.forecasts else settings
+    updates = (_online_learner_class(policy) or AgentLearner).updates_per_day
+    return OnlineSettings(day_length(env.dynamics), rate, policy.config.training.seed, updates)
 
 
 def make_online_learner(policy: JointPolicy, agents: Sequence[int], settings: OnlineSettings) -> AgentLearner:
     """Return the learner for some agents of a policy that `learns_online`."""
-    networks = agent_networks(policy, agents)
-    if policy.forecasts:
-        return ForecastLearner(networks, settings)
-    return OnlineLearner(networks, agents, settings, skips_urgent=True)
-
-
-def untrained_policy(policy: object) -> JointPolicy | None:
-    """Return forecasting agents with their starting weights, or None for a policy of another design."""
-    if not isinstance(policy, JointPolicy) or not policy.forecasts:
-        return None
-    return with_starting_weights(policy)
+    return _online_learner_class(policy).build(agent_networks(policy, agents), agents, settings)
 
 
 class LearningPolicy:

@@ -31,7 +31,8 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
-from camac_dra.training.online_learning import LearningPolicy, untrained_policy
+from camac_dra.training.online_learning import LearningPolicy
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
@@ -148,7 +149,7 @@ def _policy(name: str, config: Config, checkpoint: Path) -> RequestPolicy:
     if name == "two_kills":
         return run_with_two_kills(config, checkpoint)
     if name == "untrained":
-        untrained = untrained_policy(trained)
+        untrained = with_starting_weights(trained)
         assert untrained is not None
         return untrained
     return trained if name == "frozen" else LearningPolicy(trained)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -11,7 +13,11 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.coordination.agreement import CommunicationCost
+from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
+from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.observer import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy
@@ -151,3 +157,25 @@ def communication_policy(config: Config, seed: int = 0, **options: Any) -> Joint
         actor.observation_scaler.mean.uniform_(-0.5, 0.5)
         actor.observation_scaler.scale.uniform_(0.5, 2.0)
     return JointPolicy([actor], team)
+
+
+def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> list[AgentHost]:
+    names = config.environment.agent_ids
+    groups = [range(first, min(first + per_actor, len(names))) for first in range(0, len(names), per_actor)]
+    mailboxes = {names[agent]: names[group[0]] for group in groups for agent in group}
+    return [
+        AgentHost(
+            HostSpec(tuple(group), config.environment, config.coordination, deepcopy(policy), mailboxes), bus
+        )
+        for group in groups
+    ]
+
+
+def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, CommunicationCost]:
+    """Run all hosts concurrently, since each waits for the others' messages."""
+    state = plant.observe()
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        answers = list(
+            pool.map(lambda host: host.decide(DecisionInputs(state.of(host.agent_indices), 20.0)), hosts)
+        )
+    return np.concatenate([a.requests for a in answers]), sum((a.cost for a in answers), CommunicationCost())

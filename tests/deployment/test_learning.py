@@ -65,7 +65,9 @@ def open_store(checkpoint: Path, folder: Path | None) -> LearningStore:
 def decide(background: BackgroundLearner, steps: range, seen: np.ndarray) -> None:
     for step in steps:
         with background.deciding():
-            assert background.act(step, seen).shape == (3, 23, 1)
+            background.observe(step, seen)
+            decider = background.decider
+            assert decider.act(decider.prepare(seen[None]), None)[0].shape == (3, 23, 1)
 
 
 def contents(folder: Path) -> dict[Path, bytes]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
@@ -12,13 +12,12 @@ import pytest
 from camac_dra.coordination.agreement import Channel, CommunicationCost, MessageFaults
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.decision import DecisionInputs
-from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange, ReceivedMessages
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
-from tests.deployment.small_deployments import communication_config, communication_policy
+from tests.deployment.small_deployments import communication_config, communication_policy, decide, make_hosts
 
 F32 = np.dtype(np.float32)
 
@@ -75,26 +74,6 @@ class TestAgainstEvaluation:
         assert differs > 10
 
 
-def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> list[AgentHost]:
-    names = config.environment.agent_ids
-    groups = [range(first, first + per_actor) for first in range(0, len(names), per_actor)]
-    mailboxes = {names[agent]: names[group[0]] for group in groups for agent in group}
-    return [
-        AgentHost(HostSpec(tuple(group), config.environment, config.coordination, policy, mailboxes), bus)
-        for group in groups
-    ]
-
-
-def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, CommunicationCost]:
-    """Run all hosts concurrently, since each waits for the others' messages."""
-    state = plant.observe()
-    with ThreadPoolExecutor(len(hosts)) as pool:
-        answers = list(
-            pool.map(lambda host: host.decide(DecisionInputs(state.of(host.agent_indices), 20.0)), hosts)
-        )
-    return np.concatenate([a.requests for a in answers]), sum((a.cost for a in answers), CommunicationCost())
-
-
 class Ring:
     """Three single-agent processes in a ring, on a virtual clock."""
 
@@ -111,11 +90,11 @@ class Ring:
             Channel([agent], mailboxes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
             for agent in range(3)
         ]
-        self.exchanges = [MessageExchange(channel, config, topology, 2) for channel in channels]
+        self.exchanges = [MessageExchange(channel, config, topology) for channel in channels]
 
     def decide(
         self, *, silent: Collection[int] = (), **options: Any
-    ) -> tuple[float, dict[int, ReceivedMessages]]:
+    ) -> tuple[float, dict[int, SimpleNamespace]]:
         """Run one exchange without the ``silent`` agents; return its duration and the received messages.
 
         Each agent sends ``agent + 10 * step``.
@@ -124,16 +103,18 @@ class Ring:
         step = self.step
         senders = [agent for agent in range(3) if agent not in silent]
 
-        def run(agent: int) -> ReceivedMessages:
-            outgoing = np.full((1, 2), agent + 10.0 * step, F32)
-            return self.exchanges[agent].run(step, outgoing, begun + 2.0, **options)
+        def run(agent: int) -> SimpleNamespace:
+            outgoing = np.full((1, 1, 2), agent + 10.0 * step, F32)
+            inputs = DecisionInputs(SimpleNamespace(step=step), 2.0, **options)
+            heard, cost = self.exchanges[agent].run(outgoing, inputs, begun + 2.0)
+            return SimpleNamespace(messages=heard.messages[0], mask=heard.mask[0], cost=cost)
 
         received = self.time.run([lambda agent=agent: run(agent) for agent in senders])
         self.step += 1
         return self.time.now - begun, dict(zip(senders, received, strict=True))
 
 
-def values(received: ReceivedMessages) -> list[float | None]:
+def values(received: SimpleNamespace) -> list[float | None]:
     return [float(m[0]) if ok else None for m, ok in zip(received.messages[0], received.mask[0], strict=True)]
 
 

@@ -36,6 +36,7 @@ DATA_SETTINGS = {
         for name in ("column", "timezone", "time", "forecast", "node")
     ),
     *(f"environment.dynamics.sessions.evaluation.{name}" for name in DAYS),
+    *(f"environment.dynamics.traits.{name}" for name in ("kind", "extends", "length_option")),
     "training.name",
     "training.output_dir",
 }

@@ -9,8 +9,8 @@ from gymnasium import spaces
 
 from camac_dra.models import CommunicationNetwork
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.deciding import Heard
 from camac_dra.models.factory import make_actor
-from camac_dra.models.networks.communication import MessagingPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -116,15 +116,15 @@ def test_acting_on_encoded_messages_gives_the_same_actions_as_the_joint_policy()
     policy = JointPolicy([actor])
     observations = observe(70)
     observations[::3, 2, -1] = 0.0
-    listener = MessagingPolicy.of(policy)
-    assert listener is not None
-    neighbours = observations[:, 1:].flatten(0, 1).numpy()
-    messages = listener.encode_messages(neighbours).reshape(70, M, C)
+    decider = policy.decider()
+    assert decider.audience == "neighbours"
+    messages = decider.prepare(observations[:, 1:, None].numpy()).message  # each neighbour's own row
     assert messages.dtype == np.float32
-    own = observations[:, 0].numpy()
+    assert messages.shape == (70, M, C)
+    own = decider.prepare(observations[None, :, :1].numpy())
     mask = observations[:, 1:, -1].numpy() > 0.5
     expected = policy.actions(observations[None].numpy())
-    actual = listener.act(own, messages, mask)[None]
+    actual = decider.act(own, Heard(messages[None], mask[None]))
     np.testing.assert_allclose(actual, expected, rtol=1e-4, atol=1e-5)
 
 

@@ -6,18 +6,18 @@ import pytest
 from camac_dra.coordination.agreement import Channel
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.deployment import Options
-from camac_dra.deployment.runtime.forecast_exchange import FORECASTS, exchange_forecasts
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.online_learning import (
     LearningPolicy,
     OnlineSettings,
     make_online_learner,
-    untrained_policy,
 )
+from camac_dra.training.starting_weights import with_starting_weights
 from tests.forecasting import forecast_problem, held_out_env, new_agents, play
 
 # The starting weights have never seen a cycle of five hours.
@@ -56,7 +56,7 @@ def test_training_improves_the_price_forecast(config, checkpoint):
     trained = load_policy(checkpoint)
     observations = held_out_env(config).observations
     before, after = (
-        price_error(p.actors[0].torso, observations) for p in (untrained_policy(trained), trained)
+        price_error(p.actors[0].torso, observations) for p in (with_starting_weights(trained), trained)
     )
     assert after < 0.7 * before
 
@@ -119,10 +119,10 @@ def test_an_agent_learns_the_same_alone_and_resumes_from_its_state(config):
 def test_only_valid_forecasts_of_live_processes_are_heard(config, payload, gone, heard):
     inputs = DecisionInputs(SimulatedPlant(config.environment, 0).observe(), 1.0, frozenset(gone))
     with MessageBus(backend="local") as bus:
-        ours, theirs = (Channel([agent], {"a": "a", "b": "b"}, FORECASTS, bus) for agent in (0, 1))
-        theirs.tell(0, {FORECASTS: payload})
-        announcements, _ = exchange_forecasts(ours, np.zeros((1, 1, 1, 2)), inputs, ours.clock() + 5.0)
-    assert announcements.shape[1] == heard
+        ours, theirs = (Channel([agent], {"a": "a", "b": "b"}, BROADCASTS, bus) for agent in (0, 1))
+        theirs.tell(0, {BROADCASTS: payload})
+        announcements, _ = BroadcastExchange(ours).run(np.zeros((1, 1, 1, 2)), inputs, ours.clock() + 5.0)
+    assert announcements.messages.shape[1] == heard
 
 
 def test_ray_actors_decide_and_learn_like_the_simulation(ray_cluster, config, checkpoint, tmp_path):

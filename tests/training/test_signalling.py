@@ -10,7 +10,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.networks.communication import MessagingPolicy
+from camac_dra.models.deciding import Heard
 from camac_dra.training.algorithm import build_algorithm
 from tests.training.small_algorithms import config_of
 
@@ -125,15 +125,15 @@ def test_accuracy_drops_without_messages(policy: JointPolicy) -> None:
 
 @pytest.mark.slow
 def test_decentralized_message_passing_matches_the_joint_policy(policy: JointPolicy) -> None:
-    listener = MessagingPolicy.of(policy)
-    assert listener is not None
+    decider = policy.decider()
+    assert decider.audience == "neighbours"
     env = Signalling(1, 11)
     won = []
     for _ in range(100):
-        rows = env.observations[0, :, 0]  # (N, F + 1): each agent's own observation
-        said = listener.encode_messages(rows)
-        around = np.stack([np.roll(said, -1, axis=0), np.roll(said, 1, axis=0)], axis=1)  # (N, 2, C)
-        actions = listener.act(rows, around, np.ones((AGENTS, 2), bool))[None]
+        prepared = decider.prepare(env.observations[:, :, :1])  # only each agent's own row
+        said = prepared.message
+        around = np.stack([np.roll(said, -1, axis=1), np.roll(said, 1, axis=1)], axis=2)  # (1, N, 2, C)
+        actions = decider.act(prepared, Heard(around, np.ones((1, AGENTS, 2), bool)))
         np.testing.assert_array_equal(actions, policy.actions(env.observations))
         won.append((actions == env.right).mean())
         env.step(actions)

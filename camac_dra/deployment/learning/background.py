@@ -10,10 +10,10 @@ from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any
 
 import numpy as np
 
+from camac_dra.models.deciding import Decider
 from camac_dra.training.online_learning import AgentLearner, LearnerState, Update
 
 
@@ -47,9 +47,9 @@ class BackgroundLearner:
         self._next_step: int | None = None
 
     @property
-    def network(self) -> Any:
-        """The agents' current networks, which no update will mutate."""
-        return self._learner.acting
+    def decider(self) -> Decider:
+        """The decider of the agents' current networks."""
+        return self._learner.decider
 
     @property
     def updating(self) -> bool:
@@ -69,14 +69,6 @@ class BackgroundLearner:
                 self._running = self._executor.submit(self._update)
         finally:
             self._idle.set()
-
-    def act(self, step: int, observations: np.ndarray) -> np.ndarray:
-        """Return the agents' bids (n, P, R) for one step, and store their observations (n, F) for training.
-
-        Axes: n agents in this actor, P prices, R resources, F observation features.
-        """
-        self.observe(step, observations)
-        return self._learner.act(observations)
 
     def observe(self, step: int, observations: np.ndarray) -> None:
         """Store the observations (n, F) of one step for training."""

@@ -32,8 +32,8 @@ from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
+from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
-from camac_dra.deployment.runtime.forecast_exchange import FORECASTS, exchange_forecasts
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
@@ -42,15 +42,8 @@ from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.forecasting.network import ForecastNetwork
-from camac_dra.models.networks.communication import MessagingPolicy
-from camac_dra.models.stacking import stack_networks
-from camac_dra.training.online_learning import (
-    LearnerState,
-    OnlineSettings,
-    agent_networks,
-    make_online_learner,
-)
+from camac_dra.models.deciding import Decider, SilentDecider
+from camac_dra.training.online_learning import LearnerState, OnlineSettings, make_online_learner
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
@@ -101,6 +94,7 @@ class AgentHost:
         self.agent_indices = np.array(agents)  # (n,)
         self._policy = spec.policy
         self._learner = _make_learner(spec)
+        self._decider = _make_decider(spec.policy, self.agent_indices)
         constraints = Constraints.from_config(environment)
         self._fair_share = constraints.fair_share[self.agent_indices]  # (n, R), nominal
         topology = Topology.generate(
@@ -109,7 +103,6 @@ class AgentHost:
         self._reader = RequestReader(environment, constraints, 1)
         self._objective = OBJECTIVES[coordination.objective]
         self._bids = environment.action_type == "bids"
-        self._listener = MessagingPolicy.of(self._policy)
         self._environment = environment
         self._topology = topology
         self._mailboxes = spec.mailboxes
@@ -121,13 +114,11 @@ class AgentHost:
         self._cut: frozenset[str] = frozenset()
         self._episode_start = 0
         make_channel = partial(Channel, agents, spec.mailboxes, bus=bus, faults=spec.faults)
-        if self._listener is not None:
-            size = self._listener.message_size
-            self._exchange = MessageExchange(make_channel(topic=MESSAGES), environment, topology, size)
-        self._forecaster: ForecastNetwork | None = None  # as trained
-        if isinstance(spec.policy, JointPolicy) and spec.policy.forecasts:
-            self._forecaster = stack_networks(agent_networks(spec.policy, agents))
-            self._forecast_channel = make_channel(topic=FORECASTS)
+        self._exchange: MessageExchange | BroadcastExchange | None = None
+        if self._decider.audience == "neighbours":
+            self._exchange = MessageExchange(make_channel(topic=MESSAGES), environment, topology)
+        elif self._decider.audience == "everyone":
+            self._exchange = BroadcastExchange(make_channel(topic=BROADCASTS))
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(
@@ -156,16 +147,14 @@ class AgentHost:
     def _begin_episode(self, step: int) -> None:
         """Reset the per-episode state for a new episode that starts at ``step``.
 
-        The policy's hidden state is reset, and so is the price that the agents have negotiated. Messages
-        sent before ``step`` are ignored from now on. The learned weights are kept.
+        The policy's hidden state is reset, and so is the price that the agents have negotiated. The
+        learned weights are kept.
         """
         self._episode_start = step
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()
         if self._negotiator is not None:
             self._negotiator.level = np.zeros_like(self._negotiator.level)
-        if self._listener is not None:
-            self._exchange.episode_start = step
 
     def _decide(self, inputs: DecisionInputs) -> AgentAnswer:
         """Compute the agents' actions, then run the agreement protocol on the resulting requests."""
@@ -222,40 +211,29 @@ class AgentHost:
         }
 
     def _act(self, inputs: DecisionInputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
-        """Return the agents' actions (n, *action_shape) and the communication cost of choosing them.
-
-        If the policy has learned to communicate, the agents first exchange messages with their neighbours.
-        """
-        if self._forecaster is not None:
-            return self._bid_from_forecasts(self._forecaster, inputs, deadline)
+        """Return the agents' actions (n, *action_shape) and the cost of the messages that preceded them."""
         state = inputs.state
-        observed = inputs.state.observations
-        if self._listener is None:
-            if self._bids and self._negotiator is not None:
-                needed = (
-                    1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
-                )
-                observed = with_premium(observed, price_at(self._negotiator.level) * needed)
-            if self._learner is not None:
-                return self._learner.act(state.step, observed), CommunicationCost()
-            return self._policy.actions(observed[None], self.agent_indices)[0], CommunicationCost()
-        # Each agent sees only its own features; the rest comes by message.
-        rows = np.ascontiguousarray(observed[:, 0])  # (n, F + 1)
-        outgoing = self._listener.encode_messages(rows)
-        incoming = self._exchange.run(state.step, outgoing, deadline, gone=inputs.gone, cut=inputs.cut)
-        return self._listener.act(rows, incoming.messages, incoming.mask, self.agent_indices), incoming.cost
-
-    def _bid_from_forecasts(
-        self, network: ForecastNetwork, inputs: DecisionInputs, deadline: float
-    ) -> tuple[np.ndarray, CommunicationCost]:
-        """Exchange forecasts of arrivals with the other processes; return bids (n, P, R) and the cost."""
-        state = inputs.state
+        observations = state.observations
+        if self._bids and self._negotiator is not None:
+            needed = 1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
+            observations = with_premium(observations, price_at(self._negotiator.level) * needed)
+        decider = self._decider
         if self._learner is not None:
-            self._learner.observe(state.step, state.observations)
-            network = self._learner.network
-        view = network.view(state.observations[None])
-        heard, cost = exchange_forecasts(self._forecast_channel, network.announce(view), inputs, deadline)
-        return network.bid(view, heard)[0], cost
+            self._learner.observe(state.step, observations)
+            decider = self._learner.decider
+        prepared = decider.prepare(observations[None])
+        if self._exchange is None:
+            return decider.act(prepared, None)[0], CommunicationCost()
+        assert prepared.message is not None
+        heard, cost = self._exchange.run(prepared.message, inputs, deadline)
+        return decider.act(prepared, heard)[0], cost
+
+
+def _make_decider(policy: BatchPolicy, agents: np.ndarray) -> Decider:
+    """Return the decider of a process's agents, with the weights of training."""
+    if isinstance(policy, JointPolicy):
+        return policy.decider(agents)
+    return SilentDecider(lambda observations: policy.actions(observations, agents))
 
 
 def _make_learner(spec: HostSpec) -> BackgroundLearner | None:

@@ -42,6 +42,8 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.file_handler import StrPath, writable_directory
 from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import BIDDING_SPECS
+from camac_dra.utils.schema.observations import observer_spec
 from camac_dra.utils.shipping import data_files
 
 _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
@@ -241,10 +243,11 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         assert policy.config is not None
         kind = policy.config.model.type
         reason = "bid based on queue length" if kind == "market" else f"use model.type {kind!r}"
+        online = [name for name, spec in BIDDING_SPECS.items() if spec.online_learner]
         raise CapabilityError(
             f"--learn: these agents {reason}, so they cannot learn during deployment. "
             "They can learn only from whole episodes in a simulator. "
-            "Only agents with model.bidding forecast or slack can learn online, "
+            f"Only agents with model.bidding {' or '.join(online)} can learn online, "
             "because they learn from what they observe, without trying out actions. "
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
@@ -275,8 +278,8 @@ def _open_store(
 
 
 def needs_history(config: Config) -> bool:
-    """Return whether the agents forecast from a plant's history, which must then outlive a deployment."""
-    return config.environment.observation_type == "forecast"
+    """Return whether the agents observe a plant's history, which must then outlive a deployment."""
+    return observer_spec(config.environment.observation_type).needs_history
 
 
 def _keep_history(plant: MeasuredPlant, request: Request, log: Path) -> None:

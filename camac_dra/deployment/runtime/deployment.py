@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 import numpy as np
@@ -35,7 +36,6 @@ from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.environment.allocation.serving import load_compiled_loops
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
-from camac_dra.environment.observations.slack import hide_price
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.utils.errors import (
@@ -47,6 +47,7 @@ from camac_dra.utils.errors import (
     check_one_of,
 )
 from camac_dra.utils.schema import CoordinationConfig
+from camac_dra.utils.schema.observations import observer_spec
 
 _CAPACITY_TOLERANCE = 1e-9
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
@@ -390,8 +391,10 @@ class Deployment:
             return Decision(requests, sources=np.where(state.present, BASELINE, ABSENT))
         names = env.agent_ids
         seconds = _AGREEMENT_TIME_SHARE * self._timeout
-        if not state.price_known and env.config.observation_type == "slack":
-            state = replace(state, observations=hide_price(state.observations, env.num_resources))
+        if not state.price_known and (hide_price := observer_spec(env.config.observation_type).hide_price):
+            state = replace(
+                state, observations=resolve_name(hide_price)(state.observations, env.num_resources)
+            )
         if self._clearing_prices is not None:
             state = replace(state, observations=with_premium(state.observations, self._clearing_prices[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])

@@ -7,29 +7,17 @@ Axes: N agents in total, n in this process, M neighbours, D steps of message his
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 import numpy as np
 
 from camac_dra.coordination.agreement import Channel, CommunicationCost
+from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
+from camac_dra.models.deciding import Heard
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 MESSAGES = "messages"
 """Bus topic for learned messages, and the key of the message array in each payload."""
-
-
-@dataclass(frozen=True, slots=True)
-class ReceivedMessages:
-    """For each agent of one process, the latest usable message from each of its neighbours.
-
-    A message becomes usable only once the configured message delay has passed, even if it arrived earlier.
-    """
-
-    messages: np.ndarray  # (n, M, C)
-    mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding
-    cost: CommunicationCost
 
 
 class MessageExchange:
@@ -41,23 +29,16 @@ class MessageExchange:
 
     Every transmission repeats the messages of the last D steps, where D covers the longest delay. If one
     transmission is lost, the next one therefore delivers its messages. Not thread-safe.
-
-    Attributes:
-        episode_start: the first step of the current episode. Messages sent before this step are ignored.
     """
 
-    def __init__(
-        self, channel: Channel, environment: EnvironmentConfig, topology: Topology, message_size: int
-    ) -> None:
+    def __init__(self, channel: Channel, environment: EnvironmentConfig, topology: Topology) -> None:
         """Set up the exchange for the n agents hosted by the channel's process.
 
         Args:
             channel: the channel for the topic ``MESSAGES``.
             environment: sets the message delay and the maximum number of neighbours.
             topology: the communication graph.
-            message_size: the length C of one message vector.
         """
-        self.episode_start = 0
         self._channel = channel
         party = channel.party
         self._members = [channel.members(p) for p in range(len(channel.names))]
@@ -70,36 +51,30 @@ class MessageExchange:
         self._min_delay = int(self._delay[self._senders >= 0].min(initial=len(delay)))
         self._listeners = int(np.isin(index, hosted).sum())
         steps = int(delay.max(initial=0)) + 1  # D
-        self._history = np.zeros((steps, len(index), message_size), np.float32)  # (D, N, C) oldest first
+        self._history = np.zeros((steps, len(index), 0), np.float32)  # (D, N, C) oldest first
         self._newest = np.full(len(index), -1)  # (N,) step of each agent's newest message
 
     def run(
-        self,
-        step: int,
-        outgoing: np.ndarray,
-        deadline: float,
-        *,
-        gone: frozenset[str] = frozenset(),
-        cut: frozenset[str] = frozenset(),
-    ) -> ReceivedMessages:
-        """Send this process's messages for decision ``step``, and return the messages from the neighbours.
+        self, own: np.ndarray, inputs: DecisionInputs, deadline: float
+    ) -> tuple[Heard, CommunicationCost]:
+        """Send this process's messages (1, n, C), and return the latest usable one from each neighbour.
 
-        Args:
-            outgoing: (n, C) one message for each agent of this process.
-            deadline: a monotonic time. The call waits for incoming messages for at most a fifth of the time
-                left until then.
-            gone: the names of dead agents. The call does not wait for their messages.
-            cut: the names of the processes on one side of an injected network partition. These processes
-                cannot exchange messages with the remaining ones.
+        A message becomes usable once its delay has passed, and only within its episode. The call waits for at
+        most a fifth of the time until ``deadline``, a monotonic time, and not at all for dead agents.
         """
         channel = self._channel
-        hosted = self._members[self._channel.party]
-        until = channel.begin(step, deadline, cut)
+        step = inputs.state.step
+        hosted = self._members[channel.party]
+        outgoing = own[0].astype(np.float32, copy=False)
+        if not self._history.size:  # the first message shows the size C
+            self._history = np.zeros((*self._history.shape[:2], outgoing.shape[1]), np.float32)
+        until = channel.begin(step, deadline, inputs.cut)
         new = min(step - int(self._newest[hosted[0]]), len(self._history))  # decisions since the last
         repeated = np.repeat(outgoing[None], new, axis=0)
         recent = np.concatenate([self._history[new:, hosted], repeated])  # (D, n, C)
         self._store(channel.party, step, recent)
         channel.tell(step, {MESSAGES: recent})
+        gone = inputs.gone
         expected = [p for p in self._sender_parties if channel.awaited[p] and channel.names[p] not in gone]
         received = channel.hear(expected, max(0, step - self._min_delay), until)
         received |= channel.look([p for p in self._sender_parties if not channel.awaited[p]])
@@ -107,13 +82,13 @@ class MessageExchange:
             self._receive(party, version, message.get(MESSAGES))
         newest = self._newest[self._senders]  # (n, M)
         sent = np.minimum(step - self._delay, newest)  # (n, M) send step of the message used now
-        mask = (self._senders >= 0) & (sent >= self.episode_start)
+        mask = (self._senders >= 0) & (sent >= inputs.episode_start)
         slots = np.maximum(len(self._history) - 1 - (newest - sent), 0)
         messages = np.where(mask[..., None], self._history[slots, self._senders], 0)  # (n, M, C)
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())
         size = self._listeners * outgoing[0].nbytes
         cost = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
-        return ReceivedMessages(messages, mask, cost)
+        return Heard(messages[None], mask[None]), cost
 
     def _receive(self, party: int, version: int, payload: object) -> None:
         """Store the messages received from another process, ignoring outdated or malformed ones."""

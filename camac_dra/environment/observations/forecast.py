@@ -45,6 +45,11 @@ class ForecastObserver:
         self._common_groups = constraints.membership.all(axis=1)  # (K,)
         self.shape: tuple[int, ...] = (observation_size(dynamics.num_resources),)
 
+    @staticmethod
+    def size(num_resources: int, patience: int) -> int:
+        """Return the length of an observation, which is the same for all deadlines."""
+        return observation_size(num_resources)
+
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Start new episodes, whose history is the scenario's past."""
         self._timeline = Timeline(self._dynamics, len(weights))

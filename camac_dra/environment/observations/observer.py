@@ -28,7 +28,8 @@ The row continues with:
 from __future__ import annotations
 
 import logging
-from typing import Protocol
+from pkgutil import resolve_name
+from typing import Any, Protocol
 
 import numpy as np
 
@@ -36,13 +37,12 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within, slacks
 from camac_dra.environment.allocation.market import capacity_per_served_unit
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.observations.forecast import ForecastObserver
 from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand
-from camac_dra.environment.observations.slack import SlackObserver
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.observations import observer_spec
 
 logger = logging.getLogger(__name__)
 
@@ -417,6 +417,11 @@ class ScenarioObserver:
         return np.full(shape, features, np.float32)
 
 
+def deadline_observer(config: EnvironmentConfig) -> Any:
+    """Return the observer class of a problem that `EnvironmentConfig.observes_slack`."""
+    return resolve_name(str(observer_spec(config.observation_type).observer))
+
+
 def make_observer(
     config: EnvironmentConfig,
     constraints: Constraints,
@@ -432,10 +437,8 @@ def make_observer(
     Raises:
         ConfigurationError: the scenario does not support this observation type.
     """
-    if config.observation_type == "forecast":
-        return ForecastObserver(constraints, dynamics)
-    if config.observation_type == "slack":
-        return SlackObserver(constraints, dynamics)
+    if config.observes_slack:
+        return deadline_observer(config)(constraints, dynamics)
     if config.observation_type == "field":
         return ScenarioObserver(dynamics)
     if dynamics.num_choices is not None:

@@ -7,7 +7,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import slacks
 from camac_dra.environment.dynamics_api import make_dynamics
-from camac_dra.environment.observations import forecast, slack
+from camac_dra.environment.observations.observer import deadline_observer
 from camac_dra.utils.schema.base import in_steps
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -32,7 +32,5 @@ def deadline_features(problem: EnvironmentConfig, patience: int) -> int:
 
 
 def table_size(problem: EnvironmentConfig, patience: int) -> int:
-    """Return the length of a ``slack`` or ``forecast`` observation, given the longest deadline."""
-    if problem.observation_type == "forecast":
-        return forecast.observation_size(problem.num_resources)
-    return slack.observation_size(problem.num_resources, patience)
+    """Return the length of an observation of work by slack, given the longest deadline."""
+    return deadline_observer(problem).size(problem.num_resources, patience)

@@ -124,6 +124,8 @@ class SlackObserver:
     the price and of the pool's load, and includes those too.
     """
 
+    size = staticmethod(observation_size)
+
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
         """Set up the observer; raise `ConfigurationError` if the problem has no deadlines."""
         patience = required_patience(dynamics)

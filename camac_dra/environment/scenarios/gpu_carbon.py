@@ -92,6 +92,8 @@ class GpuCarbon(Queues):
     settings: GpuCarbonSettings
 
     Settings = GpuCarbonSettings
+    has_price_trace = True
+    length_option = "episode_length"
     step_seconds = 3600.0
     steps_per_day = _HOURS
     timezone = ZoneInfo("America/Los_Angeles")

@@ -6,7 +6,7 @@ Axes: B environments, n agents, R resources, F observed values, P premiums.
 from __future__ import annotations
 
 from functools import cache
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 from torch import nn
@@ -18,6 +18,7 @@ from camac_dra.environment.observations.forecast_table import (
     observation_size,
 )
 from camac_dra.environment.observations.timeline import HOURS, Series, read_ring
+from camac_dra.models.deciding import Audience, Decider, Heard, Prepared
 from camac_dra.models.forecasting.arrivals import ArrivalForecaster
 from camac_dra.models.forecasting.bids import announcements_of, make_bids
 from camac_dra.models.forecasting.forecaster import Forecaster
@@ -31,8 +32,11 @@ class ForecastNetwork(nn.Module):
     """The forecasters of the price and of arrivals, and the bids they imply.
 
     One instance serves any number of agents. After `stack_networks`, it holds one set of weights per agent.
-    A decision has two phases: all agents `announce`, and then they `bid`.
+    It is its own `Decider`: all agents `announce`, and then they `bid`.
     """
+
+    audience: Audience = "everyone"
+    forecasts = True
 
     def __init__(self, num_resources: int) -> None:
         """Create the network with the starting weights."""
@@ -42,9 +46,27 @@ class ForecastNetwork(nn.Module):
         self.arrivals = ArrivalForecaster()
         compile_loops()
 
+    @classmethod
+    def build(cls, model: object, num_resources: int, *unused: object) -> Self:
+        """Return a network with the starting weights, which fix its size."""
+        return cls(num_resources)
+
     def __setstate__(self, state: dict[str, Any]) -> None:
         super().__setstate__(state)
         compile_loops()
+
+    def make_decider(self, actor: object) -> Decider:
+        """Return this network, which needs no other part of its actor."""
+        return self
+
+    def prepare(self, observations: np.ndarray) -> Prepared:
+        """Decode observations (B, n, F), and `announce`."""
+        view = self.view(observations)
+        return Prepared(view, self.announce(view))
+
+    def act(self, prepared: Prepared, heard: Heard) -> np.ndarray:
+        """Return bids (B, n, P, R)."""
+        return self.bid(prepared.inputs, heard.messages)
 
     def view(self, observations: np.ndarray) -> ForecastView:
         """Decode observations (B, n, F)."""

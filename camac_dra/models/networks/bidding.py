@@ -16,7 +16,7 @@ Axes: n rows (agents across environments), R resources, P prices, L queue length
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Self
 
 import torch
 from torch import nn
@@ -97,6 +97,11 @@ class BiddingNetwork(nn.Module):
         self.register_buffer("queue_unit", torch.ones(()))
         self.register_buffer("mean_weight", torch.ones(()))
         self.register_buffer("prices", torch.tensor(PRICES, dtype=torch.float32), persistent=False)
+
+    @classmethod
+    def build(cls, model: object, *arguments: Any) -> Self:
+        """Return a network from the constructor's arguments. ``make_body`` already holds the settings."""
+        return cls(*arguments)
 
     @property
     def has_learned(self) -> bool:

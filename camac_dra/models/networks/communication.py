@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from dataclasses import dataclass
 
 import numpy as np
 import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import EntityModel
+from camac_dra.models.deciding import Audience, Decider, Heard, Prepared
 from camac_dra.models.layers import (
     HIDDEN_GAIN,
     MLP,
@@ -117,62 +118,31 @@ class CommunicationNetwork(EntityModel):
         entities, mask = split_entities(observations, self.input_size)
         return self(entities[:, 0], self.encode(entities[:, 1:]), mask[:, 1:])
 
+    def make_decider(self, actor: Actor) -> Decider | None:
+        """Return `outputs` split into sending and receiving, or None if a subclass has replaced `outputs`."""
+        is_unchanged = type(self).outputs is CommunicationNetwork.outputs
+        return _MessageDecider(self, actor) if is_unchanged else None
 
-class MessagingPolicy:
-    """Runs a policy whose agents exchange messages, with separate steps for sending and for acting.
 
-    Attributes:
-        message_size: C, the number of float32 values in a message.
-    """
+@dataclass(frozen=True)
+class _MessageDecider:
+    """Agents that read only their own row of a ``graph`` observation, and hear the rest by message."""
 
-    def __init__(self, policy: JointPolicy) -> None:
-        """Wrap a policy that uses a `CommunicationNetwork`.
+    network: CommunicationNetwork
+    actor: Actor
+    audience: Audience = "neighbours"
 
-        The network type is not checked here. `MessagingPolicy.of` checks it before wrapping the policy.
-        """
-        self._policy = policy
-        self._actor = policy.actors[0]
-        self._network = self._actor.torso.model
-        self.message_size = self._network.message_size
+    def prepare(self, observations: np.ndarray) -> Prepared:
+        rows = torch.tensor(observations[:, :, 0, :-1], dtype=torch.float32, device=self.actor.device)
+        scaler = self.actor.observation_scaler
+        features = rows if scaler is None else scaler.features(rows)  # (B, n, F)
+        messages = self.network.encode(features.flatten(0, 1))
+        return Prepared(features, messages.unflatten(0, features.shape[:2]).cpu().numpy())
 
-    @classmethod
-    def of(cls, policy: Any) -> MessagingPolicy | None:
-        """Return a `MessagingPolicy` for the policy, or None if its agents send no messages."""
-        if not isinstance(policy, JointPolicy):
-            return None
-        actor = policy.actors[0]  # communicating agents share one policy
-        communicates = isinstance(getattr(actor.torso, "model", None), CommunicationNetwork)
-        return cls(policy) if communicates else None
-
-    def traffic_per_decision(self, env: Any) -> tuple[int, int]:
-        """Return the number of messages and the total bytes that are sent when all agents act once."""
-        neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
-        messages = int((neighbors >= 0).sum())
-        return messages, messages * self.message_size * np.float32().itemsize
-
-    def _normalize(self, rows: np.ndarray) -> torch.Tensor:
-        features = torch.from_numpy(np.ascontiguousarray(rows[:, :-1], np.float32)).to(self._actor.device)
-        scaler = self._actor.observation_scaler
-        return features if scaler is None else scaler.features(features)
-
-    @torch.no_grad()
-    def encode_messages(self, rows: np.ndarray) -> np.ndarray:
-        """Encode the first row (n, F + 1) of each agent's observation as its outgoing message (n, C)."""
-        return self._network.encode(self._normalize(rows)).cpu().numpy()
-
-    @torch.no_grad()
-    def act(
-        self, rows: np.ndarray, messages: np.ndarray, mask: np.ndarray, agents: np.ndarray | None = None
-    ) -> np.ndarray:
-        """Return environment actions (n, *action_shape), given each agent's features and received messages.
-
-        Args:
-            rows: (n, F + 1) float32, the first row of each agent's observation.
-            messages: (n, M, C) received messages, as produced by `encode_messages`.
-            mask: (n, M) false for slots without a message.
-            agents: (n,) agent indices, or None for all N agents in order.
-        """
-        received = (torch.from_numpy(array).to(self._actor.device) for array in (messages, mask))
-        features = self._network(self._normalize(rows), *received)
-        inputs = self._actor.from_features(features).t()[None].cpu()  # (1, n, O)
-        return self._policy.choose(inputs, agents, None, self._policy.action_mode)[0]
+    def act(self, prepared: Prepared, heard: Heard) -> np.ndarray:
+        features = prepared.inputs
+        messages, mask = (
+            torch.as_tensor(part, device=features.device) for part in (heard.messages, heard.mask)
+        )
+        encoded = self.network(features.flatten(0, 1), messages.flatten(0, 1), mask.flatten(0, 1))
+        return self.actor.from_features(encoded).t().unflatten(0, features.shape[:2]).cpu().numpy()

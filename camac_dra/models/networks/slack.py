@@ -13,8 +13,9 @@ the slack values at which the network estimates a cost.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import pairwise
+from typing import Any, Self
 
 import numpy as np
 import torch
@@ -24,6 +25,7 @@ from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, SlackFeature
 from camac_dra.models.layers import make_activation
 from camac_dra.models.stacking import stackable
+from camac_dra.utils.schema import ModelConfig
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16
@@ -92,6 +94,18 @@ class SlackNetwork(nn.Module):
         slacks = np.arange(1, self.num_slacks)
         between = np.array([np.interp(slacks, self.knots, row) for row in np.eye(len(self.knots))])
         self.register_buffer("interpolation", torch.tensor(between, dtype=torch.float32), persistent=False)
+
+    @classmethod
+    def build(
+        cls,
+        model: ModelConfig,
+        num_resources: int,
+        observation_size: int,
+        make_body: Callable[[int], Any],
+        generator: torch.Generator | None,
+    ) -> Self:
+        """Return a network with the settings of ``model``."""
+        return cls(num_resources, observation_size, model.hidden_sizes, model.activation, generator)
 
     def tables(self, observations: torch.Tensor) -> torch.Tensor:
         """Reshape observations (..., F) to one row per resource (..., R, C + S)."""

@@ -36,8 +36,7 @@ from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import gpu_problem
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, spec_for
-from camac_dra.utils.schema.model import DEADLINE_MARKETS
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, bidding_spec, spec_for
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
@@ -552,7 +551,7 @@ def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     """
     if (own := _own_learner(kind)) is not None:
         return own
-    path = DEADLINE_MARKETS.get(bidding or "") or spec_for(kind).learner
+    path = bidding_spec(bidding).learner if kind == "market" else spec_for(kind).learner
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)
 

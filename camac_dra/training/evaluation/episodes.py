@@ -30,6 +30,7 @@ from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.time_limit import StepBudget, check_time_left
 
@@ -40,7 +41,6 @@ _MIN_OPTIMUM = 0.1  # relative to the mean optimum; a share of a smaller optimum
 _BYTES_PER_NUMBER = 8
 # The pace is measured over this many chunks of an episode, so one slow step cannot abort a long episode.
 _PACED_PARTS = 100
-_MAX_FORECAST_VALIDATION_RATIO = 4.0  # validation episodes per held-out episode
 
 Decides = Literal["alone", "together", "centrally"]
 StepCallback = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
@@ -248,8 +248,7 @@ def validation_episodes(config: Config) -> int:
     that the total number of steps is the same. For example, half the length means twice as many episodes.
     """
     length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
-    if config.model.bidding == "forecast":  # its training is so short that more would dominate the run
-        length_ratio = min(length_ratio, _MAX_FORECAST_VALIDATION_RATIO)
+    length_ratio = min(length_ratio, bidding_spec(config.model.bidding).max_validation_ratio)
     return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
 
 
@@ -364,10 +363,15 @@ def _seed_actions(policy: RequestPolicy, seed: int) -> None:
 
 
 def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int, int]:
-    """Return the number of learned messages per decision, and their total size in bytes."""
+    """Return the number of learned messages to neighbours per decision, and their total size in bytes."""
     if isinstance(policy, Heuristic):
         return 0, 0
-    from camac_dra.models.networks.communication import MessagingPolicy
+    from camac_dra.models.acting import JointPolicy
 
-    listener = MessagingPolicy.of(policy)
-    return (0, 0) if listener is None else listener.traffic_per_decision(env)
+    if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
+        return 0, 0
+    neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
+    count = int((neighbors >= 0).sum())
+    message = policy.decider().prepare(env.observations[:1]).message
+    assert message is not None
+    return count, count * message[0, 0].nbytes

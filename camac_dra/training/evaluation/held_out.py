@@ -24,7 +24,7 @@ from camac_dra.training.evaluation.episodes import batch_seed
 from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.traces import KINDS
+from camac_dra.utils.schema.scenarios import KINDS
 from camac_dra.utils.shipping import data_digests
 
 

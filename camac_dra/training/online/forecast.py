@@ -8,6 +8,7 @@ from collections.abc import Callable
 import numpy as np
 
 from camac_dra.environment.observations.forecast_table import ForecastView
+from camac_dra.models.deciding import Decider, decide_together
 from camac_dra.models.forecasting.network import ForecastNetwork
 from camac_dra.training.online.learner import AgentLearner, Update, assign_rows, select_rows
 
@@ -15,11 +16,16 @@ from camac_dra.training.online.learner import AgentLearner, Update, assign_rows,
 class ForecastLearner(AgentLearner[ForecastNetwork]):
     """Updates each agent's forecasters with the latest day. An observation holds all the history it needs."""
 
+    updates_per_day = 1
+
+    @property
+    def decider(self) -> Decider:
+        """The current networks, which no update mutates."""
+        return self.acting
+
     def act(self, observations: np.ndarray) -> np.ndarray:
         """Return the bids (n, P, R) of agents that observe (n, F), and hear only each other."""
-        network = self.acting
-        view = network.view(observations[None])
-        return network.bid(view, network.announce(view))[0]
+        return decide_together(self.decider, observations[None])[0]
 
     def observe(self, observations: np.ndarray) -> None:
         """Count a step, and keep its observations (n, F) until the next one."""

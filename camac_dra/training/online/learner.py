@@ -6,12 +6,13 @@ import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic
+from typing import Generic, Self
 
 import numpy as np
 import torch
 from numpy.typing import ArrayLike
 
+from camac_dra.models.deciding import Decider, SilentDecider
 from camac_dra.models.layers import Network
 from camac_dra.models.stacking import stack_networks
 
@@ -60,7 +61,10 @@ class AgentLearner(ABC, Generic[Network]):
     Attributes:
         acting: the bidding networks. An update replaces this object and never mutates it.
         steps: the number of observations so far.
+        updates_per_day: the `OnlineSettings.updates_per_day` that suits this learner.
     """
+
+    updates_per_day = OnlineSettings.updates_per_day
 
     def __init__(self, networks: Sequence[Network], settings: OnlineSettings) -> None:
         """Start from copies of the trained ``networks``, one per agent."""
@@ -68,6 +72,16 @@ class AgentLearner(ABC, Generic[Network]):
         self.steps = 0
         self._settings = settings
         self._accepted = np.zeros(len(networks), int)
+
+    @classmethod
+    def build(cls, networks: Sequence[Network], agents: Sequence[int], settings: OnlineSettings) -> Self:
+        """Return the learner that a deployment uses for the agents with these indices."""
+        return cls(networks, settings)
+
+    @property
+    def decider(self) -> Decider:
+        """The decider of the current networks, for one environment. By default, the agents send nothing."""
+        return SilentDecider(lambda observations: self.act(observations[0])[None])
 
     @abstractmethod
     def act(self, observations: np.ndarray) -> np.ndarray:

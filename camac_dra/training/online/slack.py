@@ -21,6 +21,7 @@ import itertools
 import math
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Self
 
 import numpy as np
 import torch
@@ -81,6 +82,11 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         # A trial's last steps are never settled; with short steps, the history may be less than two days.
         self._min_settled = min(max(_MIN_TRIAL_DAYS * settings.day - slacks, 2 * slacks), length // 2)
         self._history: deque[np.ndarray] = deque(maxlen=length)  # (n, R, C) each
+
+    @classmethod
+    def build(cls, networks: Sequence[SlackNetwork], agents: Sequence[int], settings: OnlineSettings) -> Self:
+        """Return a learner that does not train agents whose work cannot wait."""
+        return cls(networks, agents, settings, skips_urgent=True)
 
     @torch.no_grad()
     def act(self, observations: np.ndarray) -> np.ndarray:

@@ -132,7 +132,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
 
     Raise `ConfigurationError` if one of these settings cannot be changed when a run is resumed.
     """
-    source = replaced(_saved_settings(run_dir), moved) if moved else run_dir / CONFIG
+    source = replaced(_saved_settings(run_dir), moved)
     saved = build_config(source, {"training.check_memory": False})
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)

@@ -7,6 +7,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.observations import observer_spec
 
 
 @dataclass(frozen=True)
@@ -77,8 +78,8 @@ def _with_deadlines(problem: EnvironmentConfig) -> ProblemSizes:
 
 
 def _observation_size(problem: EnvironmentConfig, own: int) -> int:
-    if problem.observation_type == "forecast":
-        return 1600 * problem.num_resources  # an upper bound; most of it is history
+    if (bound := observer_spec(problem.observation_type).max_size_per_resource) is not None:
+        return bound * problem.num_resources
     if problem.observation_type == "graph":
         dense = problem.topology in ("fully_connected", "star", "random")
         neighbours = min(problem.num_agents if dense else 8, problem.max_neighbors or problem.num_agents)

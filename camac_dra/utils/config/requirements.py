@@ -16,7 +16,7 @@ from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes,
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import MAX_RETAINED_BYTES, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.schema import TWO_NAMES, Config
-from camac_dra.utils.schema.algorithms import AUCTION_PPO, spec_for
+from camac_dra.utils.schema.algorithms import bidding_spec, spec_for
 from camac_dra.utils.schema.catalog import settings
 from camac_dra.utils.schema.model import ENTITY_MODELS
 from camac_dra.utils.time_limit import duration
@@ -225,7 +225,8 @@ def estimate_training(
     )
     if not on_cluster:
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
-        sampling += NUMBA * (config.model.bidding == "forecast" or config.environment.has_indivisible_grants)
+        compiles_loops = bidding_spec(config.model.bidding).compiles_loops
+        sampling += NUMBA * (compiles_loops or config.environment.has_indivisible_grants)
         memory += training.num_workers * sampling + learners * (learning + networks * weights * WEIGHT)
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
     return ResourceEstimate(
@@ -271,7 +272,7 @@ def sampled(config: Config) -> tuple[int, int]:
     sizes = allocation_sizes(config.environment)
     steps = min(MAX_ROWS, MAX_OBSERVED_VALUES // sizes.observation) // sizes.agents
     default_total = min(32, max(1, steps // (length or 50)))
-    if training.algorithm == AUCTION_PPO:
+    if spec_for(config.learns).repeats_problems:
         problems = math.ceil(envs_per_worker(config, default_total) / training.rollouts_per_problem)
         return problems * training.rollouts_per_problem, config.environment.max_episode_length
     undivided = training.num_envs or training.total_envs or default_total  # workers do not change the length
@@ -347,8 +348,8 @@ def _network_size(config: Config, problem: ProblemSizes) -> tuple[float, int]:
     extra = [model.recurrent_size] * 2 if model.recurrent_size else []
     if model.type in ENTITY_MODELS:
         extra += [model.attention_width, model.message_size]
-    bids_by_slack = model.type == "market" and config.environment.observation_type == "slack"  # no queue
-    inputs = problem.row if model.type in ENTITY_MODELS or bids_by_slack else problem.observation
+    by_row = model.type in ENTITY_MODELS or not bidding_spec(model.bidding).layers_read_queue
+    inputs = problem.row if by_row else problem.observation
     widths = [inputs, *model.hidden_sizes, *extra, problem.action]
     layers = [a * b for a, b in pairwise(widths)]
     if "." in model.type or problem.picture:  # the user's class may have convolutions too

@@ -13,9 +13,9 @@ from pydantic import Field
 
 from camac_dra.utils.schema.algorithms import (
     ALGORITHM_SPECS,
-    AUCTION_PPO,
-    AUCTION_RULES,
+    RLLIB_SPECS,
     algorithms_with,
+    bidding_spec,
     spec_for,
 )
 from camac_dra.utils.schema.base import (
@@ -32,12 +32,12 @@ from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
 from camac_dra.utils.schema.foreign import ALL_FOREIGN
 from camac_dra.utils.schema.model import (
-    DEADLINE_MARKETS,
     ENTITY_MODELS,
     KNOWN_MODELS,
     ModelConfig,
     required_settings,
 )
+from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
 from camac_dra.utils.schema.training import TrainingConfig
 
 
@@ -123,8 +123,8 @@ class Config(Section):
         This is normally the value of ``model.type``. However, with RLlib's DQN or SAC, the result is ``dqn``
         or ``sac``, even if ``model.type`` names a network architecture. Likewise, it may be ``AuctionPPO``.
         """
-        if self.training.algorithm == AUCTION_PPO:
-            return AUCTION_PPO
+        if self.training.algorithm in RLLIB_SPECS:
+            return self.training.algorithm
         rllib_types = RLLIB_TYPES if self.training.trainer == "rllib" else {}
         return rllib_types.get(self.training.algorithm, self.model.type)
 
@@ -189,7 +189,7 @@ class Config(Section):
     def _is_open(self, condition: If) -> bool:
         """Return whether a condition depends on whether ``model.type`` is the path of a network or a learner.
 
-        Validation cannot find that out, because it imports no code.
+        Validation cannot find that out, because it imports no model.
         """
         custom = "." in self.model.type and self.training.trainer == "own"
         return custom and condition in (If.DQN, If.REPLAYS, If.MLP_POLICY)
@@ -218,8 +218,11 @@ class Config(Section):
         needed = required_settings(self.model.type)
         if self.training.trainer == "rllib":
             needed = {**needed, **spec_for(self.learns).required}
-        if self.model.type == "market" and self.model.bidding in DEADLINE_MARKETS:
-            return {**needed, "environment.observation_type": self.model.bidding}
+        if self.model.type == "market":
+            return {
+                **needed,
+                "environment.observation_type": bidding_spec(self.model.bidding).observation_type,
+            }
         return needed
 
     def unmet_requirements(self) -> Iterator[tuple[str, str]]:
@@ -364,8 +367,12 @@ class Config(Section):
                 "model.type",
                 f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type",
             )
-        if algorithm == AUCTION_PPO:
-            yield from self._auction_contradictions()
+        for path, value in spec_for(self.learns).preconditions.items():
+            if (actual := self.value_at(path)) != value:
+                yield (
+                    path,
+                    f"must be {shown(value)} with training.algorithm {algorithm!r}, got {shown(actual)}",
+                )
         if algorithm == "SAC" and model.type not in ALGORITHM_SPECS:
             yield "model.type", f"must be sac with training.algorithm 'SAC', got {model.type!r}"
         if replays is not None and self.environment.factory is not None:
@@ -374,32 +381,21 @@ class Config(Section):
                 f"must be PPO, APPO or IMPALA with environment.factory, got {algorithm!r}",
             )
 
-    def _auction_contradictions(self) -> Iterator[tuple[str, str]]:
-        needed = {
-            "environment.factory": None,
-            **{f"environment.{name}": value for name, value in AUCTION_RULES.items()},
-            "environment.agreement": None,
-            "coordination.protocol": "none",
-            "training.policies": "shared",
-            "model.recurrent_size": None,
-        }
-        for path, value in needed.items():
-            if (actual := self.value_at(path)) != value:
-                yield (
-                    path,
-                    f"must be {shown(value)} with training.algorithm {AUCTION_PPO!r}, got {shown(actual)}",
-                )
-
     def _bidding_contradictions(self) -> Iterator[tuple[str, str]]:
         environment = self.environment
-        model = self.model
-        if model.bidding in DEADLINE_MARKETS and environment.patience is None:
+        bidding = self.model.bidding
+        spec = bidding_spec(bidding)
+        if spec.observation_type in DEADLINE_OBSERVERS and environment.patience is None:
             yield (
                 "environment.patience",
-                f"is required when model.bidding is {model.bidding!r}. Set a deadline such as 12h",
+                f"is required when model.bidding is {bidding!r}. Set a deadline such as 12h",
             )
-        if model.bidding == "forecast" and not environment.dynamics.has_price_trace:
-            yield "model.bidding", "'forecast' needs a price trace. Set environment.dynamics.replay.price"
+        if (
+            spec.needs_prices
+            and environment.dynamics.known_traits
+            and not environment.dynamics.has_price_trace
+        ):
+            yield "model.bidding", f"{bidding!r} needs a price trace. Set environment.dynamics.replay.price"
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each conflict between settings, including those in different sections."""

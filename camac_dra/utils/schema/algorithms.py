@@ -5,6 +5,7 @@ To add an algorithm, write its `Learner` and add a row to ``ALGORITHM_SPECS``.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, Literal
@@ -17,6 +18,8 @@ class AlgorithmSpec:
     Attributes:
         learner: the dotted path of its `Learner`.
         required: the values that it requires of other settings in the allocation problem, by path.
+        preconditions: like ``required``, but another value is refused instead of replaced.
+        repeats_problems: it plays whole episodes, each problem ``training.rollouts_per_problem`` times.
         replay_buffer: it has replay buffers and target networks, as a `ReplayLearner` does.
         q_learning: it reads DQN's settings, such as ``model.double`` and ``training.epsilon_start``.
         team_value: it learns one value for the team, whose agents share a policy and act simultaneously.
@@ -38,6 +41,8 @@ class AlgorithmSpec:
     learner: str
     _: KW_ONLY
     required: Mapping[str, Any] = field(default_factory=dict)
+    preconditions: Mapping[str, Any] = field(default_factory=dict)
+    repeats_problems: bool = False
     replay_buffer: bool = False
     q_learning: bool = False
     team_value: bool = False
@@ -55,6 +60,71 @@ class AlgorithmSpec:
     head: Literal["standard", "squashed", "deterministic", "bid", "score"] = "standard"
     networks: float = 2.0
 
+
+@dataclass(frozen=True)
+class BiddingSpec:
+    """The parts and traits of one way in which ``market`` agents bid.
+
+    Attributes:
+        learner: the dotted path of its `Learner`.
+        network: the dotted path of its network, whose class method ``build`` creates it.
+        observation_type: the ``environment.observation_type`` that the network reads.
+        online_learner: the dotted path of its `AgentLearner`, if it can learn in a deployment.
+        needs_prices: the scenario must have a price trace.
+        has_layers: it reads ``model.hidden_sizes`` and ``model.activation``.
+        layers_read_queue: its first layer reads the whole observation, which grows with the deadline.
+        has_body: it reads ``model.body``.
+        reads_rewards: it learns from rewards, and not only from observations.
+        pretrained: its network starts from shipped weights, so that untrained agents are a real rival.
+        ranked_by_ledger: validation uses the ledger's score, which does not depend on the price's offset.
+        max_validation_ratio: the most validation episodes per held-out episode.
+        compiles_loops: a process that samples loads Numba.
+    """
+
+    learner: str
+    network: str
+    observation_type: str
+    _: KW_ONLY
+    online_learner: str | None = None
+    needs_prices: bool = False
+    has_layers: bool = True
+    layers_read_queue: bool = True
+    has_body: bool = False
+    reads_rewards: bool = False
+    pretrained: bool = False
+    ranked_by_ledger: bool = False
+    max_validation_ratio: float = math.inf
+    compiles_loops: bool = False
+
+
+BIDDING_SPECS = {  # by ``model.bidding``
+    "forecast": BiddingSpec(
+        "camac_dra.training.algorithms.forecast_market.ForecastMarket",
+        "camac_dra.models.forecasting.network.ForecastNetwork",
+        "forecast",
+        online_learner="camac_dra.training.online.forecast.ForecastLearner",
+        needs_prices=True,
+        has_layers=False,
+        pretrained=True,
+        ranked_by_ledger=True,
+        max_validation_ratio=4.0,  # its training is so short that more would dominate the run
+        compiles_loops=True,
+    ),
+    "slack": BiddingSpec(
+        "camac_dra.training.algorithms.slack_market.SlackMarket",
+        "camac_dra.models.networks.slack.SlackNetwork",
+        "slack",
+        online_learner="camac_dra.training.online.slack.OnlineLearner",
+        layers_read_queue=False,
+    ),
+    "queue": BiddingSpec(
+        "camac_dra.training.algorithms.market.Market",
+        "camac_dra.models.networks.bidding.BiddingNetwork",
+        "partial",
+        has_body=True,
+        reads_rewards=True,
+    ),
+}
 
 ALGORITHM_SPECS = {  # by ``model.type``
     "dqn": AlgorithmSpec(
@@ -105,10 +175,10 @@ ALGORITHM_SPECS = {  # by ``model.type``
         standard_actor=True,
     ),
     "market": AlgorithmSpec(
-        "camac_dra.training.algorithms.market.Market",
+        BIDDING_SPECS["queue"].learner,
         required={
             "environment.action_type": "bids",
-            "environment.observation_type": "partial",
+            "environment.observation_type": BIDDING_SPECS["queue"].observation_type,
             "environment.mechanism": "proportional",  # demand at the clearing price already fits
             "environment.credit": "individual",  # it does not learn from rewards
         },
@@ -150,10 +220,19 @@ ALGORITHM_SPECS = {  # by ``model.type``
 
 AUCTION_PPO = "AuctionPPO"
 AUCTION_RULES = {"mechanism": "highest_bid", "contention": 0.0}  # only the ranking of the bids may matter
-_RLLIB_SPECS = {  # by ``training.algorithm``, for those that this project's trainer lacks
+RLLIB_SPECS = {  # by ``training.algorithm``, for those that this project's trainer lacks
     AUCTION_PPO: AlgorithmSpec(
         ALGORITHM_SPECS["actor_critic"].learner,  # it only checks the network before RLlib starts
         required={"environment.action_type": "priority", "environment.credit": "individual"},
+        preconditions={
+            "environment.factory": None,
+            **{f"environment.{name}": value for name, value in AUCTION_RULES.items()},
+            "environment.agreement": None,
+            "coordination.protocol": "none",
+            "training.policies": "shared",
+            "model.recurrent_size": None,
+        },
+        repeats_problems=True,
         policy_loss=True,
         fragments=False,
         standard_actor=True,
@@ -164,7 +243,17 @@ _RLLIB_SPECS = {  # by ``training.algorithm``, for those that this project's tra
 
 def spec_for(kind: str) -> AlgorithmSpec:
     """Return the row of a ``model.type`` or of `Config.learns`. Networks and dotted paths get PPO's row."""
-    return (ALGORITHM_SPECS | _RLLIB_SPECS).get(kind, ALGORITHM_SPECS["actor_critic"])
+    return (ALGORITHM_SPECS | RLLIB_SPECS).get(kind, ALGORITHM_SPECS["actor_critic"])
+
+
+def bidding_spec(bidding: str | None) -> BiddingSpec:
+    """Return the row of a ``model.bidding``. None gets the row ``queue``, which asks for nothing special."""
+    return BIDDING_SPECS[bidding or "queue"]
+
+
+def biddings_without(trait: str) -> list[str]:
+    """Return the ways of bidding for which an attribute of `BiddingSpec` is false."""
+    return [name for name, spec in BIDDING_SPECS.items() if not getattr(spec, trait)]
 
 
 def algorithms_with(trait: str) -> list[str]:

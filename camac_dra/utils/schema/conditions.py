@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import Any
 
-from camac_dra.utils.schema.algorithms import algorithms_with, algorithms_without
+from camac_dra.utils.schema.algorithms import algorithms_with, algorithms_without, biddings_without
 
 _NAMES = {"learns": "the learner", "model.network": "the network"}  # properties, not settings
 _DOTTED = "a dotted path"  # matches any dotted path
@@ -60,8 +60,8 @@ class If(Enum):
     DISCOUNTS = "model.type", "is not", lambda: algorithms_without("discounts")
     FRAGMENTS = "model.type", "is not", lambda: algorithms_without("fragments")
     MARKET = "model.type", "is", "market"
-    NOT_FORECAST = "model.bidding", "is not", "forecast"
-    READS_REWARDS = "model.bidding", "is not", "forecast", "slack"
+    LAYERS = "model.bidding", "is not", lambda: biddings_without("has_layers")
+    READS_REWARDS = "model.bidding", "is not", lambda: biddings_without("reads_rewards")
     NOT_EVOLUTION = "model.type", "is not", "evolution"
     EVOLUTION = "model.type", "is", "evolution"
     DQN = "learns", "is", lambda: algorithms_with("q_learning")

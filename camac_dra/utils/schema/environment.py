@@ -26,7 +26,8 @@ from camac_dra.utils.schema.base import (
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.constraints import ConstraintsConfig, GroupConfig
 from camac_dra.utils.schema.foreign import ForeignProblem
-from camac_dra.utils.schema.scenario_defaults import scenario_defaults
+from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
+from camac_dra.utils.schema.scenarios import KINDS, built_in_base
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.schema.traces import DynamicsConfig
 
@@ -271,7 +272,7 @@ class EnvironmentConfig(ForeignProblem):
 
     def derived_defaults(self) -> dict[str, Any]:
         """Return the defaults that follow from the scenario and from other settings, by name."""
-        defaults = scenario_defaults(self.dynamics.kind, self.dynamics) if self.factory is None else {}
+        defaults = self.dynamics.scenario_defaults() if self.factory is None else {}
         if self.agent_names is not None:
             defaults["num_agents"] = len(self.agent_names)
         if self.patience is not None:
@@ -279,17 +280,12 @@ class EnvironmentConfig(ForeignProblem):
         return defaults
 
     def with_defaults_of(self, scenario: type) -> EnvironmentConfig:
-        """Return these settings with the defaults that a class inherits from a built-in scenario.
-
-        Validation cannot fill them in, because it imports no code.
-        """
-        defaults: dict[str, Any] = {}
-        for base in reversed(scenario.__mro__) if "." in self.dynamics.kind else ():
-            defaults |= scenario_defaults(f"{base.__module__}.{base.__name__}", self.dynamics)
-        if self.action_type == "bids":
-            defaults.pop("max_multiple", None)
-        unset = {name: value for name, value in defaults.items() if name not in self.model_fields_set}
-        return self.model_copy(update=unset) if unset else self
+        """Return these settings with the defaults of a class that validation was unable to import."""
+        base = built_in_base(scenario)
+        if base is None or self.dynamics.kind in KINDS or self.dynamics.traits is not None:
+            return self
+        kept = {*self.model_fields_set, *(["max_multiple"] if self.action_type == "bids" else [])}
+        return self.model_copy(update={k: v for k, v in KINDS[base].defaults.items() if k not in kept})
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each inconsistent size, unknown name and missing option."""
@@ -440,7 +436,7 @@ class EnvironmentConfig(ForeignProblem):
     @property
     def observes_slack(self) -> bool:
         """Whether agents observe their work by the steps left until its deadline."""
-        return self.observation_type in ("slack", "forecast")
+        return self.observation_type in DEADLINE_OBSERVERS
 
     @property
     def mean_weight(self) -> float:

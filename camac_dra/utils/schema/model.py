@@ -10,18 +10,13 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 
 from camac_dra.utils.errors import did_you_mean
-from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, spec_for
+from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, bidding_spec, spec_for
 from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
 from camac_dra.utils.schema.conditions import If
 
 MOST_LIKELY = "most_likely"
 SAMPLED = "sampled"
 ACTION_MODES = (MOST_LIKELY, SAMPLED)
-# Learners of ``market`` agents with deadlines, by ``model.bidding``, which also names their observation type.
-DEADLINE_MARKETS = {
-    "forecast": "camac_dra.training.algorithms.forecast_market.ForecastMarket",
-    "slack": "camac_dra.training.algorithms.slack_market.SlackMarket",
-}
 FORECAST_LEARNING_RATE = 1e-4  # of the forecasting network, for agents and planner alike
 NETWORKS = {  # trained by PPO; to add one, write its module and list it here
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
@@ -65,10 +60,10 @@ class ModelConfig(Section):
         lambda: [128, 128],
         "List the number of units in each hidden layer. An empty list gives a linear model, which only "
         "actor_critic, policy_gradient, dqn, vdn, qmix, sac and evolution support.",
-        If.NOT_FORECAST,
+        If.LAYERS,
     )
     activation: Literal["relu", "elu", "tanh"] = setting(
-        "tanh", "Choose the activation function of the hidden layers.", If.NOT_FORECAST
+        "tanh", "Choose the activation function of the hidden layers.", If.LAYERS
     )
     convolution: bool | None = setting(
         None,
@@ -161,7 +156,7 @@ class ModelConfig(Section):
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             expected = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{expected}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
-        if self.bidding in DEADLINE_MARKETS and self.body is not None:
+        if self.body is not None and not bidding_spec(self.bidding).has_body:
             yield "body", f"must be null with model.bidding {self.bidding!r}, got {self.body!r}"
         if not self.hidden_sizes and self.network not in algorithms_with("linear"):
             yield "hidden_sizes", f"must have at least one layer with model.type {self.type!r}, got []"

@@ -11,7 +11,8 @@ import yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.catalog import Node, alternatives, inlined_schema, step_into
-from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
+from camac_dra.utils.schema.scenarios import KINDS
+from camac_dra.utils.schema.traces import DynamicsConfig
 from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
 
 # JSON schema types for the tags of unquoted YAML scalars.

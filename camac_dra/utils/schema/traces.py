@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator
 from contextlib import suppress
@@ -24,20 +25,9 @@ from camac_dra.utils.schema.base import (
     setting,
 )
 from camac_dra.utils.schema.conditions import If
+from camac_dra.utils.schema.scenarios import KINDS, ScenarioTraits, declared_traits
 
-# Built-in values of ``dynamics.kind``. Write a new scenario in environment/scenarios/ and list it here.
-KINDS: dict[str, str] = {
-    "synthetic": "camac_dra.environment.dynamics.synthetic.SyntheticDynamics",
-    "replay": "camac_dra.environment.dynamics.replay.ReplayDynamics",
-    "sessions": "camac_dra.environment.scenarios.smart_grid.sessions.SessionsDynamics",
-    "cloud": "camac_dra.environment.scenarios.cloud.Cloud",
-    "manufacturing": "camac_dra.environment.scenarios.manufacturing.Manufacturing",
-    "job_shop": "camac_dra.environment.scenarios.job_shop.dynamics.JobShop",
-    "supply_chain": "camac_dra.environment.scenarios.supply_chain.SupplyChain",
-    "edge": "camac_dra.environment.scenarios.edge.Edge",
-    "iot": "camac_dra.environment.scenarios.iot.Iot",
-    "gpu_carbon": "camac_dra.environment.scenarios.gpu_carbon.GpuCarbon",
-}
+_DAY_MINUTES = 1440
 _OWN_SECTION = ("synthetic", "replay", "sessions")
 ALWAYS = "always"  # the value of ``price_published`` for a repeating tariff
 DAY_AHEAD = "13:00"  # a typical ``price_published`` for a day-ahead market
@@ -391,6 +381,11 @@ class SessionsConfig(Section):
         return _held_out(self.model_copy(update={"shuffle_prices": False}), self.evaluation)
 
 
+def slots_per_day(sessions: SessionsConfig) -> int:
+    """Return the number of steps that cover 24 hours."""
+    return math.ceil(_DAY_MINUTES / sessions.slot_minutes)
+
+
 class DynamicsConfig(Section):
     """The scenario, which determines the demand in each step and the effect of the grants."""
 
@@ -413,6 +408,30 @@ class DynamicsConfig(Section):
     sessions: SessionsConfig | None = setting(
         None, "This section configures sessions with deadlines.", If.SESSIONS
     )
+    traits: ScenarioTraits | None = setting(
+        None,
+        "Leave this section out. It is filled in from a custom Dynamics class, and stored with the run.",
+        exclude_if=lambda traits: traits is None,
+    )
+
+    def settle(self) -> dict[str, str]:
+        """Record the traits of a custom class, which imports it unless they are recorded already."""
+        object.__setattr__(self, "traits", self.known_traits if re.fullmatch(DOTTED, self.kind) else None)
+        return {}
+
+    @property
+    def known_traits(self) -> ScenarioTraits | None:
+        """The scenario's recorded traits, or else those of its class; None if that cannot be imported."""
+        is_recorded = self.traits is not None and self.traits.kind == self.kind and self.kind not in KINDS
+        return self.traits if is_recorded else declared_traits(self.kind)
+
+    def scenario_defaults(self) -> dict[str, Any]:
+        """Return the environment's defaults in this scenario, or in the built-in one that it extends."""
+        kind = self.kind if self.kind in KINDS else self.value_at("known_traits.extends")
+        defaults = dict(KINDS[kind].defaults) if kind in KINDS else {}
+        if kind == "sessions" and self.sessions is not None:
+            defaults["max_episode_length"] = slots_per_day(self.sessions)
+        return defaults
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that ``kind`` is a built-in name or a dotted path, and that its settings are present.
@@ -440,8 +459,8 @@ class DynamicsConfig(Section):
     @property
     def evaluation_length(self) -> int | None:
         """The number of steps in a held-out episode, or None if it is the same as in training."""
-        if self.kind == "gpu_carbon":
-            length = self.options.get("evaluation", {}).get("episode_length")
+        if "evaluation" in self.options:
+            length = self.options["evaluation"].get(self.value_at("known_traits.length_option"))
             return length if isinstance(length, int) and length > 0 else None  # the scenario checks it
         evaluation = self.replay.evaluation if self.kind == "replay" and self.replay else None
         return None if evaluation is None else evaluation.episode_length
@@ -456,8 +475,9 @@ class DynamicsConfig(Section):
     @property
     def has_price_trace(self) -> bool:
         """Whether the dynamics replay a price trace."""
-        replayed = self.kind == "replay" and self.replay is not None and self.replay.price is not None
-        return replayed or self.kind == "gpu_carbon"
+        if self.kind == "replay":
+            return self.replay is not None and self.replay.price is not None
+        return bool(self.value_at("known_traits.has_price_trace"))
 
     @property
     def training_options(self) -> dict[str, Any]:

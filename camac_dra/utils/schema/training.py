@@ -125,7 +125,7 @@ class TrainingConfig(Section):
         2048,
         "Set the number of agent steps per minibatch.",
         If.MINIBATCHES,
-        If.NOT_FORECAST,
+        If.LAYERS,
         If.NOT_EVOLUTION,
         resumable=True,
     )

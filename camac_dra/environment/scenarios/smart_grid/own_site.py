@@ -15,8 +15,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import BUILTIN
-from camac_dra.utils.schema.scenario_defaults import slots_per_day
-from camac_dra.utils.schema.traces import SessionsEvaluation
+from camac_dra.utils.schema.traces import SessionsEvaluation, slots_per_day
 
 _TEST = f"{SECTION}.evaluation"
 _SITE_LIMIT = "environment.resource_limits"

@@ -24,8 +24,7 @@ from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, format_some_names
 from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenario_defaults import slots_per_day
-from camac_dra.utils.schema.traces import SessionsConfig
+from camac_dra.utils.schema.traces import SessionsConfig, slots_per_day
 
 _MAX_DAYS = 2  # of an episode whose length the data set
 _NOTABLE_SHARE = 0.001  # of the demand

@@ -28,6 +28,7 @@ from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.training.starting_weights import has_starting_weights
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:
@@ -117,8 +118,8 @@ class AllocationTask(Task):
         results += [result for result in baselines.results if result.name != policy.name]
         if has_untrained:
             begin_stage(UNTRAINED)
-            # Programs may read the rows by position, and expect this one early only for agents that forecast.
-            index = num_variants if getattr(policy, "forecasts", False) else len(results)
+            # Programs may read the rows by position, and expect this one early only for pretrained agents.
+            index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
             results.insert(index, policy_result(PolicyJob(untrained=True), policy, self.config, background))
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}

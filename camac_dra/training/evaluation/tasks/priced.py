@@ -14,6 +14,7 @@ from camac_dra.training.evaluation.baseline_results import BaselineResults
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.algorithms import bidding_spec
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation_result import Comparison
@@ -39,8 +40,8 @@ class PricedTask(AllocationTask):
         return [at_once, *(job for job in super().baseline_jobs(heuristics) if job != at_once)]
 
     def _score_of(self, result: EvaluationResult) -> float:
-        """Rank agents that forecast by the ledger, whose ranking does not depend on the price's offset."""
-        if self.config.model.bidding == "forecast" and result.ledger is not None:
+        """Return the ledger's score if the way of bidding asks for it."""
+        if bidding_spec(self.config.model.bidding).ranked_by_ledger and result.ledger is not None:
             return result.ledger.score
         return super()._score_of(result)
 

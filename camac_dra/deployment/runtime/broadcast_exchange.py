@@ -1,0 +1,49 @@
+"""Sends each agent's message to all other agents over the message bus, without delay."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from camac_dra.coordination.agreement import Channel, CommunicationCost
+from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.models.deciding import Heard
+
+BROADCASTS = "forecasts"
+"""Bus topic for messages to everyone, and the key of their array in each payload."""
+
+
+class BroadcastExchange:
+    """Exchanges the messages of one process's agents with all other processes."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel = channel
+
+    def run(
+        self, own: np.ndarray, inputs: DecisionInputs, deadline: float
+    ) -> tuple[Heard, CommunicationCost]:
+        """Publish this process's messages (1, n, ...), and return them with all others (1, m, ...).
+
+        A message that is more than a step old, malformed or from a dead process is left out. The wait ends
+        before ``deadline``, a monotonic time, as `Channel.begin` describes.
+        """
+        channel = self._channel
+        step = inputs.state.step
+        until = channel.begin(step, deadline, inputs.cut)
+        channel.tell(step, {BROADCASTS: own})
+        peers = [p for p, name in enumerate(channel.names) if p != channel.party and name not in inputs.gone]
+        received = channel.hear([peer for peer in peers if channel.awaited[peer]], step, until)
+        received |= channel.look([peer for peer in peers if not channel.awaited[peer]])
+        heard = {channel.party: own}
+        for peer, (version, message) in received.items():
+            channel.steps[peer] = version
+            payload = message.get(BROADCASTS)
+            layout = (1, len(channel.members(peer)), *own.shape[2:]), own.dtype
+            is_well_formed = isinstance(payload, np.ndarray) and (payload.shape, payload.dtype) == layout
+            if version >= step - 1 and is_well_formed and np.isfinite(message[BROADCASTS]).all():
+                heard[peer] = message[BROADCASTS]
+        cost = CommunicationCost(
+            learned_messages=len(peers),
+            learned_bytes=len(peers) * own.nbytes,
+            missed_messages=int((channel.steps[peers] < step).sum()),
+        )
+        return Heard(np.concatenate([heard[party] for party in sorted(heard)], axis=1)), cost
