@@ -358,7 +358,7 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     data["training"]["evaluation_interval"] = config.training.min_evaluation_interval  # auto trains alike
     for name in (*left_out, "check_memory"):
         del data["training"][name]
-    data["environment"]["dynamics"].pop("traits", None)  # they follow from the scenario's name
+    data["environment"].get("dynamics", {}).pop("traits", None)  # they follow from the scenario's name
     for path in _ADDED_SETTINGS:
         parent, _, name = path.rpartition(".")
         if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):
