@@ -106,7 +106,7 @@ def longer_start_limits(processes: Sequence[subprocess.Popen[bytes]]) -> Iterato
     """
     from ray._private import services
     from ray._private.node import Node
-    from ray._raylet import DASHBOARD_AGENT_LISTEN_PORT_NAME, persist_port
+    from ray._raylet import DASHBOARD_AGENT_LISTEN_PORT_NAME, persist_port  # type: ignore[attr-defined]
 
     get_node, start_raylet = services.get_node, Node.start_raylet
     deadline = time.monotonic() + SLOW_START_SECONDS
