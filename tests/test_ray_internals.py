@@ -7,7 +7,6 @@
 from __future__ import annotations
 
 import ast
-import importlib
 import json
 import logging
 import os
@@ -215,26 +214,30 @@ def test_a_running_node_is_found(ray_cluster: Any) -> None:
 
 
 JOINS = """
-import contextlib, json, sys, ray
+import contextlib, io, json, logging, sys, ray
 from unittest.mock import Mock
 from ray._private import node, ray_constants
 from camac_dra.utils.cluster.ray_settings import join_ray
-node.GcsClient = Mock(wraps=node.GcsClient)
+node.GcsClient = Mock(wraps=node.GcsClient, side_effect=OSError if "dead" in sys.argv else None)
 usual = ray_constants.NUM_REDIS_GET_RETRIES
+log = io.StringIO()
+logging.getLogger("ray").addHandler(logging.StreamHandler(log))
 with contextlib.suppress(ConnectionError):
     join_ray(sys.argv[1])
 assert ray_constants.NUM_REDIS_GET_RETRIES == usual
-print(json.dumps([ray.is_initialized(), node.GcsClient.call_count]))
+outcome = {"joined": ray.is_initialized(), "attempts": node.GcsClient.call_count}
+print(json.dumps({**outcome, "log mentions the token": "token" in log.getvalue().lower()}))
 """
 
 
-def test_the_token_is_sent_to_an_explicit_address_without_an_authentication_mode(ray_cluster: Any) -> None:
-    assert run(JOINS, ray_cluster.get_runtime_context().gcs_address, RAY_AUTH_MODE=None) == [True, 1]
+def test_the_token_is_sent_quietly_without_an_authentication_mode(ray_cluster: Any) -> None:
+    outcome = run(JOINS, ray_cluster.get_runtime_context().gcs_address, RAY_AUTH_MODE=None)
+    assert outcome == {"joined": True, "attempts": 1, "log mentions the token": False}
 
 
-def test_a_wrong_token_is_tried_only_a_few_times(ray_cluster: Any) -> None:
-    outcome = run(JOINS, ray_cluster.get_runtime_context().gcs_address, RAY_AUTH_TOKEN="0" * 64)
-    assert outcome == [False, ray_internals.CONNECT_ATTEMPTS]
+def test_a_dead_head_is_tried_only_a_few_times(ray_cluster: Any) -> None:
+    outcome = run(JOINS, ray_cluster.get_runtime_context().gcs_address, "dead")
+    assert (outcome["joined"], outcome["attempts"]) == (False, ray_internals.CONNECT_ATTEMPTS)
 
 
 # -- while Ray runs ----
@@ -264,20 +267,13 @@ def test_the_export_period_follows_rays_setting() -> None:
     assert run(script, RAY_metrics_report_interval_ms="2500") == 2.5
 
 
-@pytest.mark.parametrize(
-    ("name", "warning"),
-    [
-        (ray_internals.TOKEN_LOGGER, lambda module: module._warn_token_auth_enabled()),
-        (ray_internals.DEPRECATION_LOGGER, lambda module: module.deprecation_warning("old", error=False)),
-    ],
-    ids=["token", "deprecation"],
-)
-def test_the_silenced_loggers_carry_rays_warnings(
-    name: str, warning: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+@pytest.mark.slow
+def test_rllibs_deprecation_warnings_go_to_the_silenced_logger(monkeypatch: pytest.MonkeyPatch) -> None:
+    from ray.rllib.algorithms.algorithm_config import deprecation_warning
+
     logged = Mock()
-    monkeypatch.setattr(logging.getLogger(name), "warning", logged)
-    warning(importlib.import_module(name))
+    monkeypatch.setattr(logging.getLogger(ray_internals.DEPRECATION_LOGGER), "warning", logged)
+    deprecation_warning("old", error=False)
     logged.assert_called_once()
 
 

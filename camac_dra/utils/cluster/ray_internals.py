@@ -171,7 +171,7 @@ def enable_token_authentication() -> None:
 def limited_connection_attempts() -> AbstractContextManager[None]:
     """Make `ray.init` give up after `CONNECT_ATTEMPTS` during the block, since it takes no deadline.
 
-    Ray makes 20 attempts, also with a rejected token. If the head has died, each takes 40 s.
+    Ray would make 20 attempts. If the head has died, each takes 40 s.
     """
     from ray._private import ray_constants
 
