@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
-import gc
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -18,7 +16,6 @@ from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.priced_result import PricedComparison
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
@@ -33,38 +30,25 @@ def run_main_job() -> int:
 
     The screen shows the progress, the table, the verdict and the next step. The report has the rest.
     """
-    atexit.register(gc.freeze)  # saves a second; no code of the user's is left to finalise
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
 
     names = select_heuristics(config)
-    with baselines_in_background(config, names, awaits_policy=True) as background:
+    with baselines_in_background(config, names) as background:
         display = prepare_session(quiet=False)
         display.shows_remarks = False
         from camac_dra.deployment.runtime.deploy import Request
-        from camac_dra.training.evaluation.day_ahead import DAY_AHEAD_JOB
-        from camac_dra.training.evaluation.policy_jobs import PolicyJob
         from camac_dra.training.experiment import Experiment, SessionOptions
 
         with Experiment.start(config, SessionOptions(display)) as experiment:
-            return train_and_evaluate(
-                experiment,
-                display,
-                background,
-                Request(None, options=runtime_options(agents_per_actor=None)),
-                show=partial(_show_result, background=background, display=display),
-                # This process needs them in the reverse order, so the two meet.
-                policy_jobs=(DAY_AHEAD_JOB, PolicyJob(untrained=True), PolicyJob()),
-            )
+            request = Request(None, options=runtime_options(agents_per_actor=None))
+            show = partial(_show_result, display=display)
+            return train_and_evaluate(experiment, display, background, request, show=show)
 
 
 def _show_result(
-    experiment: Experiment,
-    comparison: ComparisonResult,
-    deployed: Deployed | None,
-    background: BaselineProcess | None,
-    display: Display,
+    experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None, display: Display
 ) -> None:
     from camac_dra.training.evaluation.priced_result import PricedComparison
     from camac_dra.utils.reporting.progress import show
@@ -77,7 +61,7 @@ def _show_result(
     show(comparison.table(brief=True))
     print("\nThis simulates work that can pause. The report lists the assumptions.\n", flush=True)
     display.say("Completing the report")
-    report = _write_report(experiment, comparison, deployed, background)
+    report = _write_report(experiment, comparison, deployed)
     print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
 
 
@@ -86,18 +70,13 @@ def _next_step() -> str:
     return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
 
 
-def _write_report(
-    experiment: Experiment,
-    comparison: PricedComparison,
-    deployed: Deployed,
-    background: BaselineProcess | None,
-) -> Path:
+def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
     """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
     from camac_dra.models.policy_loading import load_policy
     from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
 
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
-    saving = day_ahead_saving(policy, experiment.config, comparison.savings, background)
+    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
     day_ahead = PageSection("The saving with day-ahead carbon data", [describe_day_ahead(saving)])
     return experiment.write_report(policy, comparison, [day_ahead, deployed.section(), _capacity_plan()])
 

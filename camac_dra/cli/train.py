@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import argparse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.policy_jobs import PolicyJob
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
@@ -87,13 +86,9 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 def start_baselines(config: Config, address: str | None) -> AbstractContextManager[BaselineProcess | None]:
     """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
-    from camac_dra.training.evaluation.tasks import task_for
 
-    awaits_policy = bool(task_for(config, probe=False).policy_jobs)
     local_workers = 0 if address else config.training.num_workers + config.training.num_learners
-    return baselines_in_background(
-        config, select_heuristics(config), local_workers, awaits_policy=awaits_policy
-    )
+    return baselines_in_background(config, select_heuristics(config), local_workers)
 
 
 def run_training(experiment: Experiment, display: Display) -> int:
@@ -159,12 +154,8 @@ def train_and_evaluate(
     request: Request | None = None,
     *,
     show: Callable[[Experiment, ComparisonResult, Deployed | None], None] = show_results,
-    policy_jobs: Sequence[PolicyJob] = (),
 ) -> int:
-    """Train, deploy if there is a ``request``, compare, ``show`` the results, and return the exit code.
-
-    After training, the ``background`` works on the ``policy_jobs`` and on those of the run's task.
-    """
+    """Train, deploy if there is a ``request``, compare, ``show`` the results, and return the exit code."""
     if experiment.was_finished and experiment.is_evaluated() and request is None:
         print(format_run_summary(experiment))
         return 0
@@ -173,9 +164,6 @@ def train_and_evaluate(
         experiment.loop.resume_command += " --deploy" + f" --agents_per_actor {per_actor}" * bool(per_actor)
     if code := run_training(experiment, display):
         return code
-    policy_jobs = [*policy_jobs, *experiment.loop.task.policy_jobs]
-    if background is not None and policy_jobs:
-        background.add([replace(job, checkpoint=experiment.best_checkpoint()) for job in policy_jobs])
     deployed = None if request is None else _deploy(experiment, request, display)
     if deployed is not None and not deployed.finished:
         display.say(deployed.text())

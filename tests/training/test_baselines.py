@@ -6,7 +6,6 @@ import os
 import subprocess
 import sys
 import time
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -18,19 +17,15 @@ import camac_dra
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.heuristics.rules import Greedy
-from camac_dra.models.policy_loading import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation import baseline_cache, baseline_jobs, baseline_results, baselines
 from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
 from camac_dra.training.evaluation.baseline_jobs import BaselineJob
-from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, policy_result
+from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result
 from camac_dra.training.evaluation.baselines import baselines_in_background
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.evaluation.day_ahead import DAY_AHEAD_JOB
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config import requirements
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
@@ -221,32 +216,6 @@ def test_background_results_equal_computed_ones(
         assert plain(run_baselines(config, names, background)) == expected
         assert repr(baseline_result(validation, config, background)) == repr(curve)
         assert background.result(validation, config.with_value("training.evaluation_seed", 5)) is None
-
-
-@pytest.mark.slow
-def test_background_evaluates_a_checkpoint_as_the_parent_would(
-    spare_core: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
-    short = {"training.num_episodes": 1, "environment.max_episode_length": 24}
-    short |= {**FOUR_DAYS, "environment.dynamics.options.evaluation.episode_length": 48}
-    config = build_config("gpu_carbon", {**short, "training.output_dir": str(tmp_path)})
-    jobs = [PolicyJob(), PolicyJob(untrained=True), DAY_AHEAD_JOB]
-    with (
-        baselines_in_background(config, [], awaits_policy=True) as background,
-        Experiment.start(config) as experiment,
-    ):
-        experiment.train()
-        checkpoint = experiment.best_checkpoint()
-        background.add([replace(job, checkpoint=checkpoint) for job in jobs])
-        policy = load_policy(checkpoint)
-        expected = [policy_result(job, policy, config).efficiency.item() for job in jobs]
-        assert background._child.process.wait(120) == 0
-        background._reader.join(120)
-        monkeypatch.setattr(PolicyJob, "run", Mock(side_effect=AssertionError("computed in place")))
-        delivered = [policy_result(job, policy, config, background).efficiency.item() for job in jobs]
-    assert delivered == pytest.approx(expected, rel=1e-9)
-    assert len(set(delivered)) == len(jobs)
 
 
 def test_only_the_users_heuristics_get_observations(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -113,7 +113,7 @@ def untrained_save_half(monkeypatch: pytest.MonkeyPatch) -> None:
     untrained.action_modes = ("most_likely",)
     monkeypatch.setattr("camac_dra.training.evaluation.tasks.allocation.has_starting_weights", lambda _: True)
     monkeypatch.setattr(
-        "camac_dra.training.evaluation.policy_jobs.with_starting_weights", lambda _: untrained
+        "camac_dra.training.evaluation.tasks.allocation.with_starting_weights", lambda _: untrained
     )
 
 

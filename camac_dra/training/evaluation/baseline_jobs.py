@@ -12,6 +12,7 @@ from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import (
     Reference,
     evaluate,
+    evaluate_held_out,
     reference_points,
     selection_seed,
 )
@@ -75,4 +76,4 @@ def _compute(job: BaselineJob, config: Config) -> Result:
     heuristic = make_heuristic(job.name, config)
     if job.validation:
         return evaluate(heuristic, config, BUILT_IN_BUDGET.episodes(config), selection_seed(config))
-    return evaluate(heuristic, config.held_out(), training.evaluation_episodes, training.evaluation_seed)
+    return evaluate_held_out(heuristic, config)

@@ -1,4 +1,4 @@
-"""A child process that computes baselines while its parent trains, and then evaluations of the policy.
+"""A child process that computes baselines while its parent trains.
 
 The child only works ahead. The parent computes each result that the child does not deliver, so an error in a
 baseline is raised in the parent, with its traceback. The child loads torch only if a baseline needs it.
@@ -11,7 +11,7 @@ import os
 import sys
 import threading
 import warnings
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
@@ -20,7 +20,6 @@ from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, is_complete, run_job
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.log_forwarding import LogCollector, emit_records
@@ -31,16 +30,14 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 _log = logging.getLogger(__name__)
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
-_Job = BaselineJob | PolicyJob
 
 
 @dataclass(frozen=True)
 class _Request:
-    """The parent's first message."""
+    """The parent's only message."""
 
     config: Config
     jobs: list[BaselineJob]
-    awaits_policy: bool  # whether a list of `PolicyJob` follows
     log_level: int
 
 
@@ -57,7 +54,7 @@ class _Delivery:
 class _Progress:
     """The child's message that it has begun or ended a job. A job that failed has no delivery."""
 
-    job: _Job
+    job: BaselineJob
     is_over: bool = False
     delivery: _Delivery | None = None
 
@@ -72,27 +69,21 @@ class BaselineProcess:
 
     def __init__(self, child: ChildProcess, request: _Request, problem: str | None) -> None:
         self.pid = child.process.pid
-        self.current_job: _Job | None = None
+        self.current_job: BaselineJob | None = None
         self._child = child
         self._problem = problem
-        self._deliveries: dict[_Job, _Delivery] = {}
+        self._deliveries: dict[BaselineJob, _Delivery] = {}
         self._warned: dict[Any, Any] = {}
         self._changed = threading.Condition()
-        self._requested = threading.Event()
         self._reader = threading.Thread(target=self._exchange, args=(request,), name="baselines", daemon=True)
         self._reader.start()
 
     @classmethod
-    def start(
-        cls, config: Config, jobs: Sequence[BaselineJob], *, awaits_policy: bool = False
-    ) -> BaselineProcess | None:
-        """Start a child that works on ``jobs``, or return None if the system cannot start a process.
-
-        With ``awaits_policy``, the child then goes on to the jobs of `add`.
-        """
+    def start(cls, config: Config, jobs: Sequence[BaselineJob]) -> BaselineProcess | None:
+        """Start a child that works on ``jobs``, or return None if the system cannot start a process."""
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
         level = logging.getLogger("camac_dra").getEffectiveLevel()
-        request = _Request(config, list(jobs), awaits_policy, level)
+        request = _Request(config, list(jobs), level)
         problem = problem_digest(config)
         variables = {**_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
         try:
@@ -104,13 +95,7 @@ class BaselineProcess:
             return None
         return cls(child, request, problem)
 
-    def add(self, jobs: Sequence[PolicyJob]) -> None:
-        """Queue the evaluations of a checkpoint, once. It must hold the policy of the comparison."""
-        if self._requested.wait(EXIT_SECONDS):
-            with suppress(OSError):
-                self._child.send(list(jobs))
-
-    def result(self, job: _Job, config: Config) -> Result | None:
+    def result(self, job: BaselineJob, config: Config) -> Result | None:
         """Return a job's result, after waiting for it if the child is working on that job.
 
         The job's warnings and log records are emitted in this process. Returns None if the child has not
@@ -143,7 +128,6 @@ class BaselineProcess:
         try:
             with closing(self._child), suppress(OSError):
                 self._child.send(request)
-                self._requested.set()
                 while True:
                     self._record(self._child.receive())
         finally:
@@ -163,28 +147,22 @@ class BaselineProcess:
 
 
 def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
-    """Receive a `_Request` and any jobs that follow it, and send their `_Progress`."""
+    """Receive a `_Request`, and send the `_Progress` of its jobs."""
     request: _Request = receive()
     logging.getLogger("camac_dra").setLevel(request.log_level)
     log = LogCollector("")
     keep_freed_memory()
     collect_garbage_rarely()
-    results: dict[_Job, Result] = {}
-
-    def work_on(jobs: Iterable[_Job]) -> None:
-        with time_limit(request.config.training.evaluation_time_limit):
-            for job in jobs:
-                send(_Progress(job))
-                if (delivery := _attempt(job, request.config, log)) is not None:
-                    results[job] = delivery.result
-                send(_Progress(job, is_over=True, delivery=delivery))
-
-    work_on(_work_order(request.jobs, results))
-    if request.awaits_policy:
-        work_on(receive())
+    results: dict[BaselineJob, Result] = {}
+    with time_limit(request.config.training.evaluation_time_limit):
+        for job in _work_order(request.jobs, results):
+            send(_Progress(job))
+            if (delivery := _attempt(job, request.config, log)) is not None:
+                results[job] = delivery.result
+            send(_Progress(job, is_over=True, delivery=delivery))
 
 
-def _work_order(jobs: Sequence[BaselineJob], results: dict[_Job, Result]) -> Iterator[BaselineJob]:
+def _work_order(jobs: Sequence[BaselineJob], results: dict[BaselineJob, Result]) -> Iterator[BaselineJob]:
     """Yield the optimum, the heuristics from last to first, and the validation of the likely rivals.
 
     The parent works from first to last, so the two meet. The slowest heuristics tend to come last.
@@ -201,12 +179,12 @@ def _work_order(jobs: Sequence[BaselineJob], results: dict[_Job, Result]) -> Ite
     yield from (BaselineJob(planner.name, validation=True) for planner in planners)
 
 
-def _attempt(job: _Job, config: Config, log: LogCollector) -> _Delivery | None:
+def _attempt(job: BaselineJob, config: Config, log: LogCollector) -> _Delivery | None:
     """Run a job, and return None if it fails or runs out of time."""
     log.take()  # drops the records of a failed job
     try:
         with warnings.catch_warnings(record=True, action="default") as caught:
-            result = job.run(config) if isinstance(job, PolicyJob) else run_job(job, config)
+            result = run_job(job, config)
     except CamacError:
         return None
     if not is_complete(result):

@@ -5,12 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.baseline_cache import Result
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, run_job
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.errors import OutOfTimeError
@@ -74,15 +72,3 @@ def baseline_result(job: BaselineJob, config: Config, background: BaselineProces
     """
     result = None if background is None else background.result(job, config)
     return run_job(job, config) if result is None else result
-
-
-def policy_result(
-    job: PolicyJob, policy: RequestPolicy, config: Config, background: BaselineProcess | None = None
-) -> EvaluationResult:
-    """Return the result of one job from the ``background`` process, or computed here for ``policy``.
-
-    Raises:
-        OutOfTimeError: the active time limit is exceeded.
-    """
-    result = None if background is None else background.result(job, config)
-    return result if isinstance(result, EvaluationResult) else job.run(config, policy)

@@ -26,21 +26,20 @@ MAX_BACKGROUND_SHARE = 0.25
 
 @contextmanager
 def baselines_in_background(
-    config: Config, names: Sequence[str], local_workers: int = 0, *, awaits_policy: bool = False
+    config: Config, names: Sequence[str], local_workers: int = 0
 ) -> Iterator[BaselineProcess | None]:
     """Compute the optimum and the named heuristics in another process, which ends with the block.
 
     Pass the yielded value to `evaluate_against_baselines`. It is None if the results are cached, the run is
     tiny, the baselines need much memory or the user's own code, or this process and its ``local_workers``
-    leave no core free. With ``awaits_policy``, the process starts even if the results are cached; see
-    `BaselineProcess.add`.
+    leave no core free.
     """
     process = None
     if available_cores() > 1 + local_workers and _suits_background(config):
         jobs = task_for(config, probe=False).baseline_jobs(names)
         is_tiny = _run_cells(config, len(jobs)) < MIN_BACKGROUND_CELLS
-        if not is_tiny and (awaits_policy or not all(is_cached(job, config) for job in jobs)):
-            process = BaselineProcess.start(config, jobs, awaits_policy=awaits_policy)
+        if not is_tiny and not all(is_cached(job, config) for job in jobs):
+            process = BaselineProcess.start(config, jobs)
     if process is None:
         yield None
         return

@@ -3,25 +3,21 @@
 from __future__ import annotations
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_results import policy_result
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
+from camac_dra.training.evaluation.episodes import evaluate_held_out
 from camac_dra.training.evaluation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.savings_text import cost_change, percent
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.traces import DAY_AHEAD
 
-DAY_AHEAD_JOB = PolicyJob(price_published=DAY_AHEAD)
 
-
-def day_ahead_saving(
-    policy: RequestPolicy, config: Config, savings: Savings, background: BaselineProcess | None = None
-) -> Saving:
+def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) -> Saving:
     """Evaluate ``policy`` on the held-out episodes of ``savings``, with the next day's carbon published.
 
     Publication changes neither the optimum nor the cost of running at once, so both come from ``savings``.
     """
-    result = policy_result(DAY_AHEAD_JOB, policy, config, background)
+    options = config.environment.dynamics.options
+    published = {**options, "evaluation": {**options.get("evaluation", {}), "price_published": DAY_AHEAD}}
+    result = evaluate_held_out(policy, config.with_value("environment.dynamics.options", published))
     assert result.ledger is not None  # on a price trace
     optimum = savings.rows[OPTIMUM].ledger if OPTIMUM in savings.rows else None
     return Saving.of(result.name, result.description, result.ledger, savings.at_once.ledger, optimum)

@@ -240,6 +240,12 @@ def reference_points(
     return Reference(solution.efficiency, solution.gap, ledger=ledger)
 
 
+def evaluate_held_out(policy: RequestPolicy, config: Config) -> EvaluationResult:
+    """Run the held-out episodes of the final comparison; see `evaluate`."""
+    training = config.training
+    return evaluate(policy, config.held_out(), training.evaluation_episodes, training.evaluation_seed)
+
+
 def validation_episodes(config: Config) -> int:
     """Return the number of episodes to run in each validation during training.
 

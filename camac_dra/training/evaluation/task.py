@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion
-    from camac_dra.training.evaluation.policy_jobs import PolicyJob
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.utils.schema import Config
 
@@ -34,13 +33,11 @@ class Task(ABC):
         config: the full configuration.
         curve_budget: the episodes that extra points on TensorBoard's curves may cost.
         uses_champion: whether `score` needs the run's best policy so far.
-        policy_jobs: the parts of `compare` that the baselines' process takes over after training.
     """
 
     config: Config
     curve_budget: ClassVar[CurveBudget] = THIRD_PARTY_BUDGET
     uses_champion: ClassVar[bool] = False
-    policy_jobs: ClassVar[Sequence[PolicyJob]] = ()
 
     # Training
 

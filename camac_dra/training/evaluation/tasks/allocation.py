@@ -12,20 +12,14 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_results import (
-    BaselineResults,
-    baseline_result,
-    policy_result,
-    run_baselines,
-)
+from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
-from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, summarise
+from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
-from camac_dra.training.evaluation.verdict import UNTRAINED
-from camac_dra.training.starting_weights import has_starting_weights
+from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
+from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema.algorithms import bidding_spec
@@ -104,7 +98,7 @@ class AllocationTask(Task):
         has_untrained = has_starting_weights(policy)
         expect_stages(1 + (learning is not None) + has_untrained + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
-        results = [policy_result(PolicyJob(), policy, self.config, background)]
+        results = [evaluate_held_out(policy, self.config)]
         left_out = {}
         with time_limit(seconds):
             if learning is not None:
@@ -120,7 +114,7 @@ class AllocationTask(Task):
             begin_stage(UNTRAINED)
             # Programs may read the rows by position, and expect this one early only for pretrained agents.
             index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
-            results.insert(index, policy_result(PolicyJob(untrained=True), policy, self.config, background))
+            results.insert(index, self._evaluate_untrained(policy))
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -141,7 +135,18 @@ class AllocationTask(Task):
     def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
         with time_limit(seconds):
             check_time_left()
-            return PolicyJob().run(self.config, policy)
+            return evaluate_held_out(policy, self.config)
+
+    def _evaluate_untrained(self, policy: RequestPolicy) -> EvaluationResult:
+        """Evaluate the agents with their starting weights, in the better of their action modes."""
+        untrained = with_starting_weights(policy)
+        assert untrained is not None
+        results = []
+        for mode in untrained.action_modes:
+            untrained.action_mode = mode
+            results.append(evaluate_held_out(untrained, self.config))
+        best = max(results, key=lambda result: result.efficiency.mean())
+        return replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

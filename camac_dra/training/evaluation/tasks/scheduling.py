@@ -10,7 +10,6 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_results import BaselineResults
 from camac_dra.training.evaluation.episodes import EvaluationResult
-from camac_dra.training.evaluation.policy_jobs import PolicyJob
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -21,8 +20,6 @@ if TYPE_CHECKING:
 
 class SchedulingTask(AllocationTask):
     """Orders bid for machines. Best known makespans, or lower bounds, take the place of the optimum."""
-
-    policy_jobs = (PolicyJob(untrained=True),)
 
     def _score_of(self, result: EvaluationResult) -> float:
         return -100.0 * result.means()["gap"]
