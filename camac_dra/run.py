@@ -34,7 +34,6 @@ from camac_dra.cli import (
 )
 from camac_dra.cli.main_job import run_main_job
 from camac_dra.utils.command_line import Command, make_parser, run_command, run_subcommand
-from camac_dra.utils.machine import collect_garbage_rarely
 
 # Each command's options and handler are in its module in cli/.
 COMMANDS: dict[str, Command] = {
@@ -71,7 +70,6 @@ def command() -> int:
     """Run the ``camac-dra`` console script, with the current folder on the import path."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path.insert(0, os.getcwd())
-    collect_garbage_rarely()
     return main(sys.argv[1:]) if sys.argv[1:] else run_command(run_main_job)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import gc
 import importlib.metadata
 import math
 import os
@@ -87,11 +86,6 @@ def gpu_problem() -> str | None:
         reason = str(error).strip().partition("\n")[0].partition(". ")[0]
         return f"torch {torch.__version__} cannot use the GPU: {reason}"
     return None
-
-
-def collect_garbage_rarely() -> None:
-    """Make full garbage collections rare. They would add 0.6 s to loading torch."""
-    gc.set_threshold(*gc.get_threshold()[:2], 200)
 
 
 def keep_freed_memory() -> None:

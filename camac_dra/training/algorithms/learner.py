@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from functools import reduce
-from importlib import import_module
+from pkgutil import resolve_name
 from typing import Any, ClassVar, Generic, Literal, TypeVar
 
 import numpy as np
@@ -551,9 +551,7 @@ def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     """
     if (own := _own_learner(kind)) is not None:
         return own
-    path = bidding_spec(bidding).learner if kind == "market" else spec_for(kind).learner
-    module, _, name = path.rpartition(".")
-    return getattr(import_module(module), name)
+    return resolve_name(bidding_spec(bidding).learner if kind == "market" else spec_for(kind).learner)
 
 
 def _own_learner(kind: str) -> type[Learner] | None:

@@ -23,7 +23,7 @@ from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.log_forwarding import LogCollector, emit_records
-from camac_dra.utils.machine import collect_garbage_rarely, keep_freed_memory
+from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
@@ -152,7 +152,6 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     logging.getLogger("camac_dra").setLevel(request.log_level)
     log = LogCollector("")
     keep_freed_memory()
-    collect_garbage_rarely()
     results: dict[BaselineJob, Result] = {}
     with time_limit(request.config.training.evaluation_time_limit):
         for job in _work_order(request.jobs, results):

@@ -5,11 +5,10 @@ from __future__ import annotations
 import copy
 import importlib
 import os
-import pickle
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from datetime import date
-from functools import cache, lru_cache
+from functools import cache
 from pathlib import Path
 from types import ModuleType, NoneType
 from typing import Any, NoReturn
@@ -319,12 +318,7 @@ def as_yaml(config: Config, *, changed_only: bool = False) -> str:
 
     Loading the text gives a configuration equal to the original.
     """
-    return _dump_cached(pickle.dumps(as_portable_dict(config, changed_only=changed_only)))
-
-
-@lru_cache(maxsize=8)  # PyYAML is slow, and a run writes its settings several times
-def _dump_cached(pickled: bytes) -> str:
-    return dump_yaml(pickle.loads(pickled))
+    return dump_yaml(as_portable_dict(config, changed_only=changed_only))
 
 
 def import_path(function: Callable[..., Any]) -> str:

@@ -6,10 +6,8 @@ is a date. In this module, ``1e-3`` is a number, ``010`` is ten, and ``no`` and 
 
 from __future__ import annotations
 
-import copy
 import re
 from collections.abc import Callable, Iterator
-from functools import lru_cache
 from typing import Any
 
 import yaml
@@ -20,7 +18,6 @@ from camac_dra.utils.schema.base import shown
 MAX_DIGITS = 100  # longer integers are rejected without being parsed
 MAX_NODES = 200_000  # with aliases expanded: a small file can expand to billions
 MAX_DEPTH = 50
-_MAX_CACHED_LENGTH = 2**16  # characters
 
 TEXT = "tag:yaml.org,2002:str"
 _RESOLVERS = (
@@ -34,10 +31,6 @@ _RESOLVERS = (
     ),
     ("tag:yaml.org,2002:merge", r"<<", ["<"]),
 )
-
-
-class _TooLargeError(Exception):
-    """A document has more than `MAX_NODES` entries."""
 
 
 class _Loader(yaml.SafeLoader):
@@ -121,14 +114,22 @@ def parse_yaml(
     Raises:
         ConfigurationError: the text is malformed, has a duplicate key, or is too deep or too large.
     """
-    parse = _parse_cached if retype is None and len(text) <= _MAX_CACHED_LENGTH else _parse
     try:
-        data, lines = parse(text, retype)
-    except _TooLargeError:
-        raise ConfigurationError(
-            f"{name}: is too large. It has more than {MAX_NODES} entries, including those repeated "
-            "by YAML aliases (*name)"
-        ) from None
+        loader = _Loader(text)
+        node = loader.get_single_node()
+        if node is None:
+            return None
+        for count, (path, line) in enumerate(_walk(node, "", 0)):
+            if count > MAX_NODES:
+                raise ConfigurationError(
+                    f"{name}: is too large. It has more than {MAX_NODES} entries, including those repeated "
+                    "by YAML aliases (*name)"
+                )
+            if places is not None:
+                places.setdefault(path, f"line {line}")
+        if retype is not None:
+            retype(node)
+        return loader.construct_document(node)
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         where = f", line {mark.line + 1}, column {mark.column + 1}" if mark else ""
@@ -137,28 +138,6 @@ def parse_yaml(
         raise ConfigurationError(f"{name}: not valid YAML: {error}") from None
     except RecursionError:
         raise ConfigurationError(f"{name}: is nested more than {MAX_DEPTH} levels deep") from None
-    if places is not None:
-        places.update(lines)
-    return copy.deepcopy(data)
-
-
-def _parse(text: str, retype: Callable[[yaml.Node], None] | None) -> tuple[Any, dict[str, str]]:
-    """Return the data of a document, and the line of each setting."""
-    loader = _Loader(text)
-    node = loader.get_single_node()
-    lines = dict[str, str]()
-    if node is None:
-        return None, lines
-    for count, (path, line) in enumerate(_walk(node, "", 0)):
-        if count > MAX_NODES:
-            raise _TooLargeError
-        lines.setdefault(path, f"line {line}")
-    if retype is not None:
-        retype(node)
-    return loader.construct_document(node), lines
-
-
-_parse_cached = lru_cache(maxsize=32)(_parse)  # PyYAML is slow, and a command reads its settings many times
 
 
 def plain_tag(text: str) -> str:
