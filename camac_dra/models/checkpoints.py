@@ -31,7 +31,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
-from camac_dra.models.files import dump_tensors, is_finite, load_tensors, reporting_corruption, to_plain
+from camac_dra.models.files import dump_tensors, load_tensors, reporting_corruption, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
 from camac_dra.utils.config.config_file import MAX_CONFIG_BYTES, parse_yaml
@@ -151,7 +151,7 @@ def _check_finite(state: Any, path: str = "") -> None:
     if isinstance(state, Mapping | list | tuple):
         for name, part in state.items() if isinstance(state, Mapping) else enumerate(state):
             _check_finite(part, f"{path}/{name}" if path else str(name))
-    elif isinstance(state, torch.Tensor | np.ndarray) and not is_finite(to_plain(state)):
+    elif isinstance(state, torch.Tensor | np.ndarray) and not to_plain(state).isfinite().all():
         raise TrainingDivergedError(f"cannot save the checkpoint: {path} must be finite, got NaN or infinity")
 
 
@@ -282,7 +282,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
         raise CheckpointError(f"{name}: must map policy names to weights, got {shown(weights)}")
     for policy, part in weights.items():
         for parameter, tensor in part.items():
-            if not isinstance(tensor, torch.Tensor) or not is_finite(tensor):
+            if not isinstance(tensor, torch.Tensor) or not tensor.isfinite().all():
                 raise CheckpointError(
                     f"{name}: {parameter} of policy {policy} must be finite, got NaN or infinity. Either "
                     "training diverged or the file is damaged"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import cmath
 import io
 import logging
 import pickletools
@@ -28,7 +27,6 @@ MAX_EXPANSION = 8  # maximum ratio of loaded size to file size; allows shared me
 # Callables that a pickle may use to build tensors and bytes. Torch's own allowlist is wider: it includes
 # `bytearray`, which can allocate gigabytes from a single integer.
 ALLOWED_CALLABLES = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict", "_codecs encode")
-_SCALARS = frozenset({type(None), bool, int, float, str, bytes})
 
 
 def to_plain(value: Any, path: str = "state") -> Any:
@@ -38,7 +36,7 @@ def to_plain(value: Any, path: str = "state") -> Any:
         CheckpointError: ``value`` holds anything other than numbers, strings, None, arrays and containers.
             The message gives the path of the offending item.
     """
-    if type(value) in _SCALARS:
+    if value is None or type(value) in (bool, int, float, str, bytes):
         return value
     if isinstance(value, torch.Tensor):
         return value.detach().to("cpu", copy=True)
@@ -49,18 +47,10 @@ def to_plain(value: Any, path: str = "state") -> Any:
     if isinstance(value, dict):
         return {key: to_plain(item, f"{path}.{key}") for key, item in value.items()}
     if isinstance(value, (list, tuple)):
-        if _SCALARS.issuperset(map(type, value)):  # such as the 624 words of a random generator
-            return type(value)(iter(value))  # a new object, since `load_tensors` rejects a shared tuple
         return type(value)(to_plain(item, f"{path}[{i}]") for i, item in enumerate(value))
     raise CheckpointError(
         f"{path} must consist of numbers, strings, arrays and containers, got {type(value).__name__}"
     )
-
-
-def is_finite(tensor: torch.Tensor) -> bool:
-    """Return whether a tensor holds neither NaN nor infinity."""
-    # The sum is a quick first test, but it can overflow.
-    return cmath.isfinite(tensor.detach().sum().item()) or bool(tensor.isfinite().all())
 
 
 def tensors_to_arrays(value: Any) -> Any:

@@ -295,7 +295,8 @@ class Fleet:
             return {}
         ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=seconds)
         answers = {}
-        for call, result in zip(ready, _fetch_results(ready), strict=True):
+        for call in ready:
+            result = _fetch_result(call)
             index = calls[call]
             process = self._processes[index]
             process.call = None
@@ -324,18 +325,8 @@ class Fleet:
             self._learning.add(np.array(self._specs[index].agents), progress)
 
 
-def _fetch_results(refs: list[Any]) -> list[Any]:
-    """Return the value or the error of each ready Ray object reference.
-
-    The references are fetched in one batch. If the batch raises an error, they are fetched one by one.
-    """
-    try:
-        return list(ray.get(refs))
-    except RayError:
-        return [_fetch_result(ref) for ref in refs]
-
-
 def _fetch_result(ref: Any) -> Any:
+    """Return the value or the error of a ready Ray object reference."""
     try:
         return ray.get(ref)
     except RayError as error:

@@ -25,8 +25,6 @@ def sample_texts(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
     ``codes`` (J,) gives the index of each row's text. If it is passed, rows are sampled instead of distinct
     texts, so frequent texts appear more often.
     """
-    if codes is None and len(texts) <= _SAMPLE_SIZE:
-        return texts
     rows = np.arange(len(texts)) if codes is None else codes[codes >= 0]
     if len(rows) > _SAMPLE_SIZE:  # golden-ratio spacing avoids aliasing with periodic rows
         rows = rows[(np.arange(_SAMPLE_SIZE) * 0.6180339887 % 1.0 * len(rows)).astype(int)]

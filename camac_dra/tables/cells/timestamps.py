@@ -70,8 +70,6 @@ _REWRITES = (
     (r"(^|\s)(\d\d?)[hH](\d\d)$", r"\1\2:\3"),
     (r"^(\d{4}-\d\d-\d\d(?:T\S+)?)/(\d{4}-)", r"\1 - \2"),  # an interval in ISO 8601
 )
-# Anchored as a whole, or the search would try every alternative at every position.
-_ANY_RARE = "^(?:" + "|".join(form if form[0] == "^" else f"(?s:.*){form}" for form, _ in _REWRITES) + ")"
 _ISO = r"^(?:19|20)\d\d-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)?$"
 _ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[+-]\d\d:\d\d)$"
 _NUMERIC_DAY = re.compile(r"(\d+)([-/. ])(\d{1,2})(?:[-/. ](\d+))?$")
@@ -127,8 +125,6 @@ class ParsedTimestamps:
 
 def normalize_notation(texts: pa.Array) -> pa.Array:
     """Convert rare date notations to common ones. For example, 2024M03 becomes 2024-03."""
-    if share(texts, _ANY_RARE) <= 0.5:
-        return texts
     for form, common in _REWRITES:
         if share(texts, form) > 0.5:
             texts = pc.replace_substring_regex(texts, form, common)

@@ -62,12 +62,8 @@ def even_out_clock_changes(
         return []
     named = pd.DatetimeIndex(times)  # (T,)
     hour = round(3600 / seconds)  # steps
-    candidates = []
-    for local in (named, named - pd.Timedelta(seconds=seconds)):  # steps may be labelled by their end
-        twice, missing = _find_clock_changes(local, hour, rows)
-        candidates.append((local, twice, missing))
-        if len(twice) + len(missing) == (rows.max(axis=(1, 2)) != 1).sum():  # nothing is left to explain
-            break
+    starts = (named, named - pd.Timedelta(seconds=seconds))  # steps may be labelled by their end
+    candidates = [(local, *_find_clock_changes(local, hour, rows)) for local in starts]
     local, twice, missing = max(candidates, key=lambda one: len(one[1]) + len(one[2]))
     around = amounts[np.maximum(missing - hour, 0)] + amounts[np.minimum(missing + hour, len(times) - 1)]
     whole = (amounts == np.rint(amounts)).all(axis=(0, 1))  # (R,)
@@ -135,6 +131,4 @@ def _find_clock_changes(
         if (again | never).sum() > len(twice) + len(missing):
             twice = near[again]
             missing = near[never]
-        if len(twice) + len(missing) == odd.sum():
-            break
     return twice, missing

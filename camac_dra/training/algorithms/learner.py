@@ -25,7 +25,7 @@ from torch import nn
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import find_model_class
 from camac_dra.models.devices import move_to
-from camac_dra.models.files import is_finite, tensors_to_arrays, to_plain
+from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
@@ -348,7 +348,7 @@ class Learner(ABC, Generic[PolicyT]):
         """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
-                if not is_finite(value):
+                if not value.isfinite().all():
                     raise TrainingDivergedError(
                         f"policy {name!r} has NaN or infinite weights in {parameter}. Try a lower "
                         "model.learning_rate"

@@ -27,7 +27,7 @@ from camac_dra.utils.config.code_settings import find_code_settings, iter_string
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.schema import Config
-from camac_dra.utils.shipped_data import local_copies
+from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.shop import Schedule, Shop
 
 FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
@@ -65,7 +65,7 @@ def problem_digest(config: Config) -> str | None:
         return None
     settings = config.model_dump(include={"environment", "coordination"})
     try:
-        paths = local_copies(map(os.path.expanduser, iter_strings(settings)))
+        paths = [local_copy(os.path.expanduser(text)) for text in iter_strings(settings)]
         data = [_file_digest(Path(path)) for path in paths if os.path.isfile(path)]
         return _digest([settings, data, config.training.evaluation_episodes, config.training.evaluation_seed])
     except (OSError, TypeError, ValueError):  # the latter two: a setting is not plain data

@@ -21,7 +21,6 @@ from pydantic import (
     ValidationInfo,
     model_validator,
 )
-from pydantic.fields import FieldInfo
 from pydantic_core import CoreSchema
 
 from camac_dra.utils.schema.conditions import If
@@ -170,12 +169,6 @@ def _not_nullable(section: type[Section]) -> frozenset[str]:
     )
 
 
-def _default(field: FieldInfo) -> Any:
-    """Return a field's default. Pydantic's own method would inspect the factory's signature each time."""
-    factory: Any = field.default_factory
-    return field.get_default() if factory is None else factory()
-
-
 def shown(value: Any) -> str:
     """Format a value for a message, spelled as in a configuration file and truncated if long."""
     if value is None or isinstance(value, bool):
@@ -266,7 +259,7 @@ class Section(BaseModel):
         """Return the default of the setting at a dotted path, or None if its section is absent."""
         parent, _, name = path.rpartition(".")
         section = self.value_at(parent) if parent else self
-        return section and _default(type(section).model_fields[name])
+        return section and type(section).model_fields[name].get_default(call_default_factory=True)
 
     def with_value(self, path: str, value: Any) -> Any:
         """Return a copy of this section with a new value at a dotted path. The copy is not validated."""
