@@ -90,7 +90,7 @@ def _select_file(config: Config, path: str, settings: Collection[str], *, trains
     problem = config.environment
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)
-    if problem.dynamics.kind == "sessions":  # its settings have their own section
+    if problem.dynamics.family == "sessions":  # its settings have their own section
         from camac_dra.environment.scenarios.smart_grid.own_site import with_sessions
 
         return with_sessions(config, path, settings, trains=trains)

@@ -94,6 +94,8 @@ class Dynamics(ABC):
                 f"environment.patience: must be null, got {problem.patience!r}. The scenario "
                 f"{problem.dynamics.kind!r} (environment.dynamics.kind) has no queues with deadlines"
             )
+        if self.has_price_trace and not self.has_patience:
+            raise ConfigurationError(f"{type(self).__name__}.has_price_trace needs a subclass of Queues")
         for setting, names in (
             ("agent_names", problem.agent_names),
             ("resource_limits", problem.resource_ids),
@@ -111,7 +113,7 @@ class Dynamics(ABC):
     @classmethod
     def options_of(cls, problem: EnvironmentConfig) -> Any:
         """Return the scenario's validated `Settings`."""
-        builtin = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
+        builtin = getattr(problem.dynamics, problem.dynamics.family, None)  # a section of its own
         options = problem.dynamics.training_options
         return builtin or checked(cls.Settings, options, "environment.dynamics.options")
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
@@ -20,6 +20,7 @@ from camac_dra.models.deciding import (
     SilentDecider,
     decide_together,
     merge_groups,
+    reproduces_actor,
 )
 from camac_dra.models.distributions import ActionDistribution
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
@@ -102,42 +103,34 @@ class JointPolicy:
 
     @property
     def audience(self) -> Audience:
-        """The receivers of each agent's message in a deployment: ``nobody``, ``neighbours`` or ``everyone``.
-
-        Training computes a neighbour's message from a ``graph`` observation, with the receiver's weights.
-        The sender can compute the same message only if all agents share one policy. Otherwise nothing is
-        sent, and each agent decides from its observation, as in training.
-        """
+        """The receivers that the networks' messages are meant for: nobody, neighbours or everyone."""
         first = self.actors[0]  # all policies have the same design
-        decider = first.make_decider() if isinstance(first, Actor) else None
-        if decider is None:
+        if not isinstance(first, Actor) or (decider := first.make_decider()) is None:
             return "nobody"
-        audience = check_one_of(
-            "a decider's audience", decider.audience, ("neighbours", "everyone"), ModelError
-        )
-        is_shared_graph = len(self.actors) == 1 and len(first.input_shape) == 2
-        return audience if audience == "everyone" or is_shared_graph else "nobody"
+        return check_one_of("a decider's audience", decider.audience, ("neighbours", "everyone"), ModelError)
 
     @torch.no_grad()
     def decider(self, agents: np.ndarray | None = None) -> Decider:
-        """Return the decider of ``agents``, by default all. It gives the same actions as `actions`.
+        """Return the decider of ``agents``, by default all, until the weights change. It acts like `actions`.
 
-        Call this again after a change of the weights.
+        Training computes a neighbour's message from a ``graph`` observation, with the receiver's weights. If
+        the sender cannot compute the same, nothing is sent, and agents decide from their observations.
         """
-        if self.audience == "nobody":
-            return SilentDecider(partial(self.actions, agents=agents))
         self._stop_training()
-        return self._joint_decider(
-            agents, 1, lambda inputs: self.choose(inputs, agents, None, self.action_mode)
-        )
+        first, *others = self.actors
+        if self.audience == "neighbours" and (others or not reproduces_actor(first)):
+            warn_once(
+                "The agents decide from their observations, without messages. Messages need one shared "
+                "policy, graph observations, and a decider that computes the same as the network"
+            )
+        elif self.audience != "nobody":
+            choose = partial(self.choose, agents=agents, masks=None, action_mode=self.action_mode)
+            return self._joint_decider(agents, 1, choose)
+        return SilentDecider(partial(self.actions, agents=agents))
 
-    def _joint_decider(
-        self, agents: np.ndarray | None, num_envs: int, choose: Callable[[torch.Tensor], np.ndarray]
-    ) -> JointDecider:
-        groups: list[tuple[Any, Any]] = [
-            (selector, actor.make_decider()) for selector, _, actor in self._agents_by_actor(agents, num_envs)
-        ]
-        return JointDecider(groups, choose)
+    def _joint_decider(self, agents: np.ndarray | None, num_envs: int, choose: Any) -> JointDecider:
+        groups: Any = self._agents_by_actor(agents, num_envs)
+        return JointDecider([(part, actor, actor.make_decider()) for part, _, actor in groups], choose)
 
     def _stop_training(self) -> None:
         for actor in self.actors:
@@ -359,11 +352,7 @@ class JointPolicy:
             self.memory[torch.from_numpy(copies)] = 0.0
 
     def to_forget(self, present: np.ndarray) -> np.ndarray:
-        """Return a mask (B, N) of the agents whose hidden state must be cleared after a step.
-
-        If ``team.resets_absent_agents`` is set, these are the absent agents, for which ``present`` (B, N) is
-        False. Otherwise the mask is False everywhere.
-        """
+        """Return the mask (B, N) of agents whose hidden state is cleared, given those ``present``."""
         return ~present & (self.team is not None and self.team.resets_absent_agents)
 
     # One agent
@@ -410,10 +399,7 @@ class JointPolicy:
         return int(action) if action.ndim == 0 else action
 
     def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
-        """Return the agents' individual observation and action spaces, or None if they are not stored.
-
-        If the agents have different action spaces and ``agent_id`` is None, warn and return None.
-        """
+        """Return the agents' own spaces, or None if they are not stored or would need an ``agent_id``."""
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
             return spaces
@@ -520,11 +506,7 @@ class JointPolicy:
 
 
 def action_mode_notes(action_mode: str | None) -> list[str]:
-    """Return the lines of text that tell the user how the trained agents select their actions.
-
-    There is one line if the agents sample their actions. The list is empty if they take the most likely
-    action, because that is the default.
-    """
+    """Return a line that tells the user that agents sample their actions; none for the default mode."""
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 

@@ -63,14 +63,14 @@ class BaseModel(nn.Module, ABC):
         """Map raw observations (rows, *shape) to outputs (rows, output_size)."""
         return self(observations)
 
-    # Saving
-
     def make_decider(self, actor: Any) -> Decider | None:
         """Return the `Decider` with which deployed agents exchange messages, or None if they send none.
 
-        ``actor`` is the `Actor` around this model, with its ``observation_scaler`` and output layer.
+        ``actor`` is the `Actor` around this model, whose ``scaled`` normalises observations.
         """
         return None
+
+    # Saving
 
     def get_config(self) -> dict[str, Any]:
         """Return the constructor arguments as plain values, excluding the initialisation seed."""

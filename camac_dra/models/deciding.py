@@ -61,7 +61,7 @@ class Decider(Protocol):
         ...
 
     def act(self, prepared: Prepared, heard: Any) -> np.ndarray:
-        """Return a network's outputs (B, n, O). ``heard`` is a `Heard`, or None without an audience.
+        """Return the outputs (B, n, O) of the network's ``forward``, given a `Heard` or, alone, None.
 
         The decider of a whole policy returns actions (B, n, *action_shape) instead.
         """
@@ -89,22 +89,22 @@ class JointDecider:
     """The deciders of several networks as one. Every network hears all the messages that arrive.
 
     Attributes:
-        groups: for each network, the positions of its agents among the n agents, and its decider.
-        choose: maps the joined outputs (B, n, O) to the result of `act`.
+        groups: for each network, the positions of its agents among the n agents, its `Actor` and its decider.
+        choose: maps the actors' joined outputs to the result of `act`.
     """
 
-    groups: Sequence[tuple[Any, Decider]]
+    groups: Sequence[tuple[Any, Any, Decider]]
     choose: Callable[[torch.Tensor], np.ndarray]
 
     @property
     def audience(self) -> Audience:
         """The audience that all the networks have."""
-        return self.groups[0][1].audience
+        return self.groups[0][-1].audience
 
     @torch.no_grad()
     def prepare(self, observations: np.ndarray) -> Prepared:
         """Prepare each network's agents, and join their messages in the order of the groups."""
-        parts = [decider.prepare(observations[:, selector]) for selector, decider in self.groups]
+        parts = [decider.prepare(observations[:, selector]) for selector, _, decider in self.groups]
         messages: list[Any] = [part.message for part in parts]
         message = np.concatenate(messages, axis=1) if all(np.ndim(part) > 2 for part in messages) else None
         if message is None or message.shape[:2] != observations.shape[:2]:
@@ -117,10 +117,11 @@ class JointDecider:
     @torch.no_grad()
     def act(self, prepared: Prepared, heard: Heard) -> np.ndarray:
         """Return the result of ``choose`` for the outputs of all networks."""
-        parts = [
-            (selector, torch.as_tensor(decider.act(part, heard)).flatten(2))
-            for (selector, decider), part in zip(self.groups, prepared.inputs, strict=True)
-        ]
+        parts = []
+        for (selector, actor, decider), part in zip(self.groups, prepared.inputs, strict=True):
+            features = torch.as_tensor(decider.act(part, heard), device=actor.device).flatten(2)
+            outputs = actor.from_features(features.flatten(0, 1)).t()
+            parts.append((selector, outputs.unflatten(0, features.shape[:2]).cpu()))
         return self.choose(merge_groups(parts))
 
 
@@ -129,6 +130,23 @@ def decide_together(decider: Decider, observations: np.ndarray) -> np.ndarray:
     prepared = decider.prepare(observations)
     assert prepared.message is not None
     return decider.act(prepared, Heard(prepared.message))
+
+
+def reproduces_actor(actor: Any) -> bool:
+    """Return whether messages between neighbours give an `Actor`'s own outputs, on random observations."""
+    if len(actor.input_shape) != 2:
+        return False
+    size = actor.input_shape[0]  # each of these agents has all the others as neighbours
+    rows = np.random.default_rng(0).random(actor.input_shape, np.float32)
+    rows[:, -1] = 1.0
+    order = (np.arange(size)[:, None] + np.arange(size)) % size
+    decider = JointDecider([(slice(None), actor, actor.make_decider())], torch.Tensor.numpy)
+    prepared = decider.prepare(rows[None, order])
+    assert prepared.message is not None
+    heard = Heard(prepared.message[:, order[:, 1:]], np.ones((1, size, size - 1), bool))
+    outputs = decider.act(prepared, heard)[0]
+    expected = actor(torch.from_numpy(rows[order]).to(actor.device)).t().cpu().numpy()
+    return outputs.shape == expected.shape and np.allclose(outputs, expected, rtol=1e-3, atol=1e-4)
 
 
 def merge_groups(parts: Sequence[tuple[Any, torch.Tensor]]) -> torch.Tensor:

@@ -72,19 +72,18 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
     shape = input_shape(config.model, team)
     torso, output = _build_policy_layers(config.model, team, head, generator)
     scaler = _build_scaler(config, shape) if team.picture is None else None  # the encoder scales pictures
-    return Actor(head, shape, torso, output, scaler)
+    actor = Actor(head, shape, torso, output, scaler)
+    if has_network_class(config.model) and getattr(actor.make_decider(), "audience", None) == "everyone":
+        raise ConfigurationError("model.type: messages to everyone need a Learner whose loss computes them")
+    return actor
 
 
 def make_critic(
     config: Config, team: PolicyMapping, values: int, generator: Generator = None
 ) -> nn.Sequential:
-    """Build a critic network with ``values`` outputs for the policy that ``config`` describes.
+    """Build a critic with ``values`` outputs.
 
-    There are three cases:
-
-    - A centralised critic takes the observation features of all agents as input.
-    - Otherwise, if the policy is recurrent, the critic takes the policy's hidden state as input.
-    - Otherwise, the critic has the same architecture as the policy.
+    It reads all agents' features if it is centralised, and otherwise the policy's hidden state or input.
     """
     model = config.model
     shape = input_shape(config.model, team)
@@ -117,10 +116,7 @@ def assemble_critic(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
 
 
 def has_network_class(model: ModelConfig) -> bool:
-    """Return whether one class provides the whole network, including its output layer.
-
-    This holds for custom classes, and for the built-in network classes that are not in ``ENTITY_MODELS``.
-    """
+    """Return whether one class provides the whole network, including its output layer."""
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
@@ -138,10 +134,7 @@ def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
 
 
 def _takes_entity_rows(model: ModelConfig) -> bool:
-    """Return whether the configured network class always needs its input as one row per entity.
-
-    An entity is, for example, a neighbouring agent. The last column of each row says whether it is padding.
-    """
+    """Return whether the configured class needs one row per entity, such as a neighbouring agent."""
     return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
 
 
@@ -155,11 +148,7 @@ def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
 
 
 def num_features(shape: tuple[int, ...]) -> int:
-    """Return the number of features, F, in a network input of the given ``shape``.
-
-    ``shape`` is (F,), or (E, F + 1) for E entities with an extra mask column. Observation normalisation keeps
-    separate statistics for each of the F features.
-    """
+    """Return F for an input of shape (F,), or (E, F + 1) for E entities with a mask column."""
     return shape[-1] - 1 if len(shape) == 2 else shape[0]
 
 
@@ -179,10 +168,7 @@ def _build_scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler |
 def _build_policy_layers(
     model: ModelConfig, team: PolicyMapping, head: ActionHead, generator: Generator
 ) -> tuple[Any, nn.Linear | None]:
-    """Build a policy network as two parts: the torso, which reads observations, and the output layer.
-
-    The output layer is None if the torso already produces the final outputs.
-    """
+    """Build a policy's torso, and its output layer unless the torso already produces the outputs."""
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
@@ -392,10 +378,8 @@ class ModelTorso(nn.Module):
         return outputs
 
     def make_decider(self, actor: Actor) -> Decider | None:
-        """Return the model's decider, unless the model needs its observations rearranged."""
-        if isinstance(self.model, BaseModel) and self.places is None and self.shape is None:
-            return self.model.make_decider(actor)
-        return None
+        """Return the model's decider, if it has one."""
+        return self.model.make_decider(actor) if isinstance(self.model, BaseModel) else None
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
         """Load the state dict, including the ``places`` buffer that reorders observation features.
@@ -442,15 +426,7 @@ def _actor_via_forward(model: PolicyNetwork) -> Actor:
 
 
 def check_input_size(model: BaseModel, shape: tuple[int, ...]) -> None:
-    """Check that a model's input size matches observations of ``shape``.
-
-    The input size must normally equal the size of a flattened observation. If an observation has one row per
-    entity, the input size must instead equal the length of a row, excluding the mask column. `DQNAgent` and
-    `PolicyNetwork` always take flattened observations.
-
-    Raises:
-        ModelError: the model takes a different number of features.
-    """
+    """Raise `ModelError` unless a model takes as many features as observations of ``shape`` have."""
     by_row = len(shape) == 2 and not isinstance(model, DQNAgent | PolicyNetwork)
     features = shape[-1] - 1 if by_row else math.prod(shape)
     if model.input_size != features:

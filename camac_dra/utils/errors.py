@@ -218,6 +218,11 @@ def check_text(name: str, value: Any, error: type[Exception]) -> str:
     raise error(f"{name} must be a non-empty string, got {value!r}")
 
 
+def first_line(error: BaseException) -> str:
+    """Return the first line of an error's message."""
+    return str(error).strip().partition("\n")[0]
+
+
 def check_one_of(name: str, value: Any, known: Iterable[str], error: type[Exception]) -> Any:
     """Check that ``value`` is in ``known``, and return it; the error suggests the closest match."""
     names = list(known)

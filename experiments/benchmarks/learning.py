@@ -37,7 +37,7 @@ from camac_dra.training.evaluation.comparison import Comparison, compare
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.reporting.statistics import paired_difference_interval
+from camac_dra.utils.reporting.statistics import stratified_bootstrap_interval
 from camac_dra.utils.schema import Config
 
 QUICK_MINUTES = 0.25
@@ -92,7 +92,8 @@ def _describe_lead(policies: Sequence[JointPolicy], comparison: Comparison, conf
         return evaluate(policy, config.held_out(), len(optimum), comparison.seed).efficiency / optimum
 
     trained = np.mean([shares(policy) for policy in policies], axis=0)
-    lead = paired_difference_interval(trained, shares(HEURISTICS[best]()), np.random.default_rng(0))
+    leads = trained - shares(HEURISTICS[best]())  # paired, so that the difficulty of episodes cancels out
+    lead = stratified_bootstrap_interval(leads, np.random.default_rng(0), statistic=np.mean)
     low, estimate, high = (100.0 * value for value in (lead.low, lead.estimate, lead.high))
     return f"Lead over {best}: {estimate:.1f} [{low:.1f}, {high:.1f}] percentage points of the optimum"
 

@@ -102,6 +102,11 @@ class Chorus(BaseModel):
         return ChorusDecider(self, actor)
 
 
+class Negated(Chorus):
+    def forward(self, state):
+        return -super().forward(state)
+
+
 @dataclass
 class ChorusDecider:
     network: Chorus
@@ -138,6 +143,12 @@ NETWORKS = {
     "communication_subclass_without_graph": (None, {**GROUPED, **named(Communication)}, None),
     "communication_with_own_outputs": (None, {**GRAPH, **named(Reversed)}, None),
     "own_messages": (None, {**GRAPH, **named(Chorus)}, None),
+    "own_messages_continuous": (
+        None,
+        {**GRAPH, **named(Chorus), "environment.action_type": "continuous"},
+        None,
+    ),
+    "own_messages_with_another_forward": (None, {**GRAPH, **named(Negated)}, None),
     "choice": ("edge", USERS, None),
     "choice_subclass": ("edge", {**USERS, **named(Choice)}, None),
     "auction": ("cloud", {}, None),
@@ -199,6 +210,8 @@ def test_hosts_request_what_evaluation_requests_or_the_configuration_is_refused(
         ("communication_subclass", "shared", "neighbours"),
         ("communication_subclass", "per_agent", "nobody"),
         ("own_messages", "shared", "neighbours"),
+        ("own_messages_continuous", "shared", "neighbours"),
+        ("own_messages_with_another_forward", "shared", "nobody"),
         ("forecast_subclass", "per_agent", "everyone"),
     ],
 )
@@ -233,19 +246,24 @@ def test_subclasses_of_networks_that_read_rows_transfer_to_other_numbers_of_rows
     assert np.isfinite(load_policy_for(checkpoint, problem).requests(env)).all()
 
 
+def test_ppo_refuses_a_network_whose_loss_would_miss_the_messages_to_everyone(monkeypatch):
+    monkeypatch.setattr(ChorusDecider, "audience", "everyone")
+    with pytest.raises(ConfigurationError, match="messages to everyone need a Learner"):
+        random_policy("own_messages")
+
+
 def test_an_unknown_audience_is_refused(monkeypatch):
     monkeypatch.setattr(ChorusDecider, "audience", "neighbors")
     with pytest.raises(ModelError, match="must be one of neighbours, everyone, got 'neighbors'"):
         random_policy("own_messages")[1].decider()
 
 
-@pytest.mark.parametrize("message", [None, np.zeros((4, 3)), np.zeros((1, 3, 3))])
+@pytest.mark.parametrize("message", [None, np.zeros((4, 3)), np.zeros((1, 2, 3))])
 def test_a_message_of_the_wrong_shape_is_refused(monkeypatch, message):
     monkeypatch.setattr(ChorusDecider, "prepare", lambda *_: Prepared(None, message))
-    config, policy = random_policy("own_messages")
-    observations = SimulatedPlant(config.environment, 0).env.observations
+    _, policy = random_policy("own_messages")
     with pytest.raises(ModelError, match=r"must have the shape \(environments, agents, size\)"):
-        policy.decider().prepare(observations)
+        policy.decider()
 
 
 def test_a_users_network_exchanges_messages_between_ray_actors(ray_cluster, tmp_path):

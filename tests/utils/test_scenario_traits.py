@@ -16,6 +16,7 @@ from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils.config.config_loader import as_dict, as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema.scenarios import KINDS
+from tests.priced import priced
 
 KIND = "environment.dynamics.kind"
 MODULE = "my_scenarios"
@@ -53,6 +54,36 @@ def test_a_subclass_keeps_the_prices_and_the_held_out_length(bidding):
 def test_a_subclass_is_configured_like_its_base(kind):
     base, own = (without_class(build_config(None, {KIND: name})) for name in (kind, f"{MODULE}.{kind}"))
     assert own == base
+
+
+@pytest.mark.parametrize("source", ["replay", "sessions"])
+def test_a_subclass_reads_the_section_of_its_base(source, tmp_path):
+    base = priced(tmp_path, [1, 2] * 4, [[3, 4]] * 8, 5) if source == "replay" else build_config("smart_grid")
+    own = build_config(base, {KIND: f"{MODULE}.{source}"})
+    assert without_class(own) == without_class(base)
+    assert type(task_for(own)) is type(task_for(base))
+    first, second = (VectorEnvironment(config.environment.held_out()).reset(0) for config in (base, own))
+    assert (first == second).all()
+
+
+def test_a_subclass_of_replay_has_the_prices_among_its_options(tmp_path):
+    base = priced(tmp_path, [1, 2] * 4, [[3, 4]] * 8, 5)
+    options = base.environment.dynamics.replay.model_dump(include={"demand", "price"})
+    dynamics = {"kind": f"{MODULE}.replay", "options": options}
+    assert type(task_for(build_config(base, {"environment.dynamics": dynamics}))).__name__ == "PricedTask"
+
+
+def test_a_new_run_from_a_stored_file_reads_the_class_again(tmp_path, monkeypatch):
+    (tmp_path / "config.yaml").write_text(as_yaml(build_config("gpu_carbon", {KIND: CARBON})))
+    monkeypatch.setattr(sys.modules[MODULE].gpu_carbon, "length_option", None)
+    assert build_config(tmp_path / "config.yaml").held_out().environment.max_episode_length == 168
+
+
+def test_only_queues_can_have_a_price_trace(monkeypatch):
+    config = build_config("edge", {KIND: f"{MODULE}.edge"})
+    monkeypatch.setattr(sys.modules[MODULE].edge, "has_price_trace", True)
+    with pytest.raises(ConfigurationError, match="has_price_trace needs a subclass of Queues"):
+        VectorEnvironment(config.environment)
 
 
 def test_a_class_without_prices_cannot_bid_from_forecasts():

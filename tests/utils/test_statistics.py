@@ -10,7 +10,6 @@ import pytest
 from camac_dra.utils.errors import StatisticsError
 from camac_dra.utils.reporting.statistics import (
     Interval,
-    paired_difference_interval,
     performance_profile,
     probability_of_improvement,
     stratified_bootstrap_interval,
@@ -64,12 +63,12 @@ def test_paired_interval_detects_a_difference_hidden_by_episode_noise() -> None:
     episode = rng.normal(scale=10.0, size=40)  # episode difficulty, shared by both
     first = episode + 1.0 + rng.normal(scale=0.1, size=40)
     second = episode + rng.normal(scale=0.1, size=40)
-    paired = paired_difference_interval(first, second, rng)
+    paired = stratified_bootstrap_interval(first - second, rng, statistic=np.mean)
     assert paired.low > 0.9
     assert paired.high < 1.1
     alone = interval_of(first)
     assert alone.high - alone.low > 1.0
-    assert paired_difference_interval(first, first, rng) == Interval(0.0, 0.0, 0.0)
+    assert stratified_bootstrap_interval(first - first, rng, statistic=np.mean) == Interval(0.0, 0.0, 0.0)
 
 
 def test_probability_of_improvement_matches_known_values() -> None:

@@ -19,11 +19,7 @@ from camac_dra.training.online_learning import AgentLearner, LearnerState, Updat
 
 @dataclass(frozen=True)
 class LearningProgress:
-    """A Ray actor's report to the driver on the progress of its online learning.
-
-    The report includes the learner's state. The driver keeps a copy, so that the state is not lost if the
-    actor dies.
-    """
+    """An actor's report on its online learning. The driver keeps the state, in case the actor dies."""
 
     state: LearnerState | None = None  # None if the update failed
     update: Update | None = None
@@ -78,10 +74,7 @@ class BackgroundLearner:
         self._learner.observe(observations)
 
     def collect(self, seconds: float = 0.0) -> LearningProgress | None:
-        """Wait up to ``seconds`` for the background training update to finish, and return its result.
-
-        Returns None if there is no such update, or if it does not finish in time.
-        """
+        """Return the result of the running update if it finishes within ``seconds``, and otherwise None."""
         if self._running is None or not wait([self._running], seconds).done:
             return None
         finished = self._running
@@ -89,11 +82,7 @@ class BackgroundLearner:
         return finished.result()
 
     def finish(self, seconds: float) -> LearningProgress | None:
-        """Return a final progress report, which normally includes the learner's latest state.
-
-        If an update is running, this method waits up to ``seconds`` and returns that update's report, or None
-        on timeout. If no update is running, it immediately returns a report with the current state.
-        """
+        """Return the running update's result like `collect`, or else the learner's current state."""
         return self.collect(seconds) if self.updating else LearningProgress(self._learner.get_state())
 
     def _update(self) -> LearningProgress:

@@ -145,11 +145,7 @@ class AgentHost:
         return None if self._learner is None else self._learner.finish(seconds)
 
     def _begin_episode(self, step: int) -> None:
-        """Reset the per-episode state for a new episode that starts at ``step``.
-
-        The policy's hidden state is reset, and so is the price that the agents have negotiated. The
-        learned weights are kept.
-        """
+        """Reset the hidden state and the negotiated price for an episode that starts at ``step``."""
         self._episode_start = step
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()

@@ -8,7 +8,7 @@ from camac_dra.coordination.agreement import Channel, CommunicationCost
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.models.deciding import Heard
 
-BROADCASTS = "forecasts"
+BROADCASTS = "broadcasts"
 """Bus topic for messages to everyone, and the key of their array in each payload."""
 
 

@@ -8,13 +8,13 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from queue import Empty, SimpleQueue
+from concurrent.futures import Future
+from queue import SimpleQueue
 from typing import Any, TypeVar
 
 from camac_dra.utils.errors import PlantError
 
 Result = TypeVar("Result")
-_Reply = SimpleQueue[tuple[Any, BaseException | None]]  # a result or an error; cheaper than a `Future`
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STOP_GRACE_SECONDS = 2.0  # seconds that a call may keep running after a stop request
@@ -46,7 +46,7 @@ class PlantThread:
         """Start the thread."""
         self.stop: Callable[[], bool] = lambda: False
         self.problems: Counter[str] = Counter()
-        self._calls: SimpleQueue[tuple[Callable[[], Any], _Reply] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         threading.Thread(target=self._serve, name="plant", daemon=True).start()
 
     def call_with_retries(self, call: Callable[[], Result], seconds: float) -> Result:
@@ -78,23 +78,20 @@ class PlantThread:
                 wait is cut to a short grace period. A call that has timed out keeps running, and blocks
                 the plant thread.
         """
-        reply: _Reply = SimpleQueue()
-        self._calls.put((call, reply))
+        future: Future[Result] = Future()
+        self._calls.put((call, future))
         end = time.monotonic() + seconds
         stopping = False
-        while True:
+        while not future.done():
             now = time.monotonic()
             if not stopping and self.stop():
                 end = min(end, now + _STOP_GRACE_SECONDS)
                 stopping = True
-            with contextlib.suppress(Empty):
-                result, error = reply.get(timeout=max(min(_STOP_POLL_SECONDS, end - now), 0.0))
-                break
             if now >= end:
                 raise TimeoutError("the plant did not respond in time")
-        if error is not None:
-            raise error
-        return result
+            with contextlib.suppress(TimeoutError):
+                future.exception(min(_STOP_POLL_SECONDS, end - now))
+        return future.result()
 
     def close(self) -> None:
         """Stop the thread once its pending calls have finished."""
@@ -102,8 +99,8 @@ class PlantThread:
 
     def _serve(self) -> None:
         while (item := self._calls.get()) is not None:
-            call, reply = item
+            call, future = item
             try:
-                reply.put((call(), None))
+                future.set_result(call())
             except BaseException as error:  # noqa: BLE001 - re-raised in the caller
-                reply.put((None, error))
+                future.set_exception(error)

@@ -118,10 +118,9 @@ class CommunicationNetwork(EntityModel):
         entities, mask = split_entities(observations, self.input_size)
         return self(entities[:, 0], self.encode(entities[:, 1:]), mask[:, 1:])
 
-    def make_decider(self, actor: Actor) -> Decider | None:
-        """Return `outputs` split into sending and receiving, or None if a subclass has replaced `outputs`."""
-        is_unchanged = type(self).outputs is CommunicationNetwork.outputs
-        return _MessageDecider(self, actor) if is_unchanged else None
+    def make_decider(self, actor: Actor) -> Decider:
+        """Return `outputs`, split into sending and receiving."""
+        return _MessageDecider(self, actor)
 
 
 @dataclass(frozen=True)
@@ -144,5 +143,5 @@ class _MessageDecider:
         messages, mask = (
             torch.as_tensor(part, device=features.device) for part in (heard.messages, heard.mask)
         )
-        encoded = self.network(features.flatten(0, 1), messages.flatten(0, 1), mask.flatten(0, 1))
-        return self.actor.from_features(encoded).t().unflatten(0, features.shape[:2]).cpu().numpy()
+        outputs = self.network(features.flatten(0, 1), messages.flatten(0, 1), mask.flatten(0, 1))
+        return outputs.unflatten(0, features.shape[:2]).cpu().numpy()

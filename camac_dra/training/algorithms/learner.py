@@ -545,10 +545,7 @@ def total_env_steps(config: Config) -> int:
 
 
 def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
-    """Return the learner class for a ``model.type``.
-
-    If the type names a network architecture rather than an algorithm, the PPO learner is returned.
-    """
+    """Return the learner class for a ``model.type``, which is PPO if the type names a network."""
     if (own := _own_learner(kind)) is not None:
         return own
     return resolve_name(bidding_spec(bidding).learner if kind == "market" else spec_for(kind).learner)

@@ -18,7 +18,7 @@ from torch import distributed
 
 from camac_dra.training.distributed.connections import connect, exchange, open_listener
 from camac_dra.training.distributed.messages import Message, decode, encode
-from camac_dra.utils.errors import PeerLostError
+from camac_dra.utils.errors import PeerLostError, first_line
 
 USE_LIBUV = False  # torch for Windows lacks it, and it pays off only with thousands of members
 
@@ -86,7 +86,7 @@ class Group:
         except TimeoutError:
             raise PeerLostError(f"a peer did not join within the timeout of {self._timeout:.0f} s") from None
         except (OSError, RuntimeError) as error:
-            raise PeerLostError(_first_line(error)) from None
+            raise PeerLostError(first_line(error)) from None
 
     def close(self) -> None:
         """Close the connections, so that members that are waiting for this one fail at once."""
@@ -133,13 +133,9 @@ class Group:
         try:
             incoming = exchange(outgoing, self._timeout)
         except OSError as error:
-            raise PeerLostError(_first_line(error)) from None
+            raise PeerLostError(first_line(error)) from None
         self._cost.seconds += time.perf_counter() - started
         received = list(vectors)
         for rank, data in zip(self._connections, incoming, strict=True):
             received[rank] = data.view(vectors[rank].dtype)
         return received
-
-
-def _first_line(error: Exception) -> str:
-    return str(error).strip().partition("\n")[0]

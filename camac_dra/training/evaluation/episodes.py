@@ -247,12 +247,7 @@ def evaluate_held_out(policy: RequestPolicy, config: Config) -> EvaluationResult
 
 
 def validation_episodes(config: Config) -> int:
-    """Return the number of episodes to run in each validation during training.
-
-    This is normally ``training.evaluation_episodes``, the number used in the final comparison with the
-    baselines. If validation episodes are shorter than that comparison's episodes, more of them are run, so
-    that the total number of steps is the same. For example, half the length means twice as many episodes.
-    """
+    """Return the episodes per validation: as many steps as the final comparison has, up to a limit."""
     length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
     length_ratio = min(length_ratio, bidding_spec(config.model.bidding).max_validation_ratio)
     return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
@@ -374,10 +369,10 @@ def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int
         return 0, 0
     from camac_dra.models.acting import JointPolicy
 
-    if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
+    if not isinstance(policy, JointPolicy) or (decider := policy.decider()).audience != "neighbours":
         return 0, 0
     neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
     count = int((neighbors >= 0).sum())
-    message = policy.decider().prepare(env.observations[:1]).message
+    message = decider.prepare(env.observations[:1]).message
     assert message is not None
     return count, count * message[0, 0].nbytes

@@ -33,7 +33,7 @@ from camac_dra.training.persistence.run_directory import (
     parse_sessions,
 )
 from camac_dra.training.persistence.stores import Store
-from camac_dra.utils.errors import CamacError, CheckpointError, OutputError
+from camac_dra.utils.errors import CamacError, CheckpointError, OutputError, first_line
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
 from camac_dra.utils.threads import in_thread
 
@@ -360,7 +360,7 @@ def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> I
                 failing = False
             except (OSError, CheckpointError) as error:
                 if not failing and not stopped.is_set():
-                    retry = f"{label}: {_first_line(error)}; retrying"
+                    retry = f"{label}: {first_line(error)}; retrying"
                     logger.warning("%s", error if isinstance(error, CheckpointError) else retry)
                 failing = True
 
@@ -394,8 +394,4 @@ def _as_output_error(prefix: str) -> Iterator[None]:
     except (OSError, ValueError, NotImplementedError) as error:
         if isinstance(error, CamacError) and not isinstance(error, OutputError):
             raise
-        raise OutputError(f"{prefix}: {_first_line(error)}") from error
-
-
-def _first_line(error: Exception) -> str:
-    return str(error).strip().partition("\n")[0]
+        raise OutputError(f"{prefix}: {first_line(error)}") from error

@@ -20,6 +20,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
+from camac_dra.utils.schema.scenarios import dynamics_section
 
 COMMAND_LINE = "command line"
 # Settings that accept a callable instead of a dotted path.
@@ -139,6 +140,7 @@ def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
     origin = Origin()
     if isinstance(source, str | os.PathLike):
         data, origin = read_config_file(SHIPPED.get(os.fspath(source), Path(source)))
+        dynamics_section(data).pop("traits", None)  # a new run reads them from the class
     elif source is None:
         data = {}
     if not isinstance(data, Mapping):

@@ -149,15 +149,3 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
         rng=rng,
     ).confidence_interval
     return Interval(estimate, float(bounds.low), float(bounds.high))
-
-
-def paired_difference_interval(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:
-    """Return the mean of ``first - second`` over paired episodes, with a bootstrap interval.
-
-    Both inputs have shape (runs,) or (runs, tasks). Pairs are resampled together, so variation in the
-    difficulty of episodes cancels out. An interval that excludes zero indicates a significant difference.
-
-    Raises:
-        StatisticsError: there are no scores, or a score is not finite.
-    """
-    return stratified_bootstrap_interval(np.subtract(first, second), rng, statistic=np.mean)

@@ -239,24 +239,17 @@ class Config(Section):
             self._set("model.type", replays)
 
     def without_effect(self, path: str, governor: str) -> str:
-        """Return a message saying that the setting at ``path`` has no effect because of another setting.
-
-        ``governor`` is the dotted path of that other setting. An example of the message is
-        "'full' has no effect with model.type 'attention'".
-        """
+        """Return the message that the setting at ``path`` has no effect, given the one at ``governor``."""
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
         if governor == "learns":
             governor = "model.type" if self.training.trainer == "own" else "training.algorithm"
+        governor = governor.replace("dynamics.family", "dynamics.kind")
         with_value = f"{governor} {shown(self.value_at(governor))}"
         return f"{shown(self.value_at(path))} has no effect with {with_value}"
 
     def _apply_protocol_defaults(self) -> None:
-        """Fill in the defaults related to the coordination protocol.
-
-        A ``market`` model needs a protocol, so it gets ``centralized`` if none is set. For any other model,
-        `_allow_full_requests` is applied if a protocol is set.
-        """
+        """Fill in the defaults that depend on the coordination protocol."""
         if self.model.type == "market":
             if self.coordination.protocol == "none":  # a protocol must find the clearing price
                 self._set("coordination.protocol", "centralized")
@@ -352,11 +345,7 @@ class Config(Section):
     def _check_rllib_support(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each setting that RLlib's algorithms do not support.
 
-        With RLlib, ``model.type`` may name one of this project's network architectures. It may not name an
-        algorithm other than the one that RLlib runs.
-
-        RLlib's DQN and SAC cannot be used with a third-party environment (``environment.factory``). The
-        reason is that their replay buffers keep only the data stored in RLlib's episode objects.
+        Their replay buffers keep only the data in RLlib's episode objects, which rules out a factory.
         """
         model = self.model
         algorithm = self.training.algorithm

@@ -12,7 +12,11 @@ from typing import Any
 
 from camac_dra.utils.schema.algorithms import algorithms_with, algorithms_without, biddings_without
 
-_NAMES = {"learns": "the learner", "model.network": "the network"}  # properties, not settings
+_NAMES = {  # properties, not settings
+    "learns": "the learner",
+    "model.network": "the network",
+    "environment.dynamics.family": "`environment.dynamics.kind`",
+}
 _DOTTED = "a dotted path"  # matches any dotted path
 
 
@@ -37,8 +41,8 @@ class If(Enum):
     SAMPLED_WEIGHTS = "environment.objective_weights", "is", "sampled"
     GRAPHML = "environment.topology", "is", "graphml"
     SYNTHETIC = "environment.dynamics.kind", "is", "synthetic"
-    TRACE = "environment.dynamics.kind", "is", "replay"
-    SESSIONS = "environment.dynamics.kind", "is", "sessions"
+    TRACE = "environment.dynamics.family", "is", "replay"
+    SESSIONS = "environment.dynamics.family", "is", "sessions"
     SCENARIO = "environment.dynamics.kind", "is not", "synthetic", "replay", "sessions"
     FIRST_COME = "environment.mechanism", "is", "first_come"
     GRAPH_VIEW = "environment.observation_type", "is", "graph"

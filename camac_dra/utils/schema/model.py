@@ -123,12 +123,15 @@ class ModelConfig(Section):
         If.PARTIAL_VIEW,
     )
     target_update_freq: Count = setting(
-        1, "Update the target network after this many gradient updates.", If.REPLAYS, resumable=True
+        1,
+        "Update the target network after this many gradient updates; with RLlib, environment steps.",
+        If.REPLAYS,
+        resumable=True,
     )
     target_update_rate: Share | None = setting(
         None,
         "Set the Polyak averaging rate of the target network. If null, it is 0.01 when target_update_freq "
-        "is 1, and otherwise 1 (a full copy).",
+        "is 1 or RLlib trains, and otherwise 1 (a full copy).",
         If.REPLAYS,
         resumable=True,
     )

@@ -86,13 +86,19 @@ def declared_traits(kind: str) -> ScenarioTraits | None:
         return None
 
 
-def pin_traits(settings: Mapping[str, Any]) -> None:
+def pin_traits(settings: Any) -> None:
     """Give stored settings the traits of their scenario, in place, so that validating them imports no code.
 
     A run that stored none was trained without any.
     """
-    environment = settings.get("environment")
-    dynamics = environment.get("dynamics") if isinstance(environment, dict) else None
-    if isinstance(dynamics, dict) and "." in str(dynamics.get("kind")):
+    dynamics = dynamics_section(settings)
+    if "." in str(dynamics.get("kind")):
         stored = dynamics.get("traits")
         dynamics["traits"] = {**(stored if isinstance(stored, dict) else {}), "kind": dynamics["kind"]}
+
+
+def dynamics_section(settings: Any) -> dict[str, Any]:
+    """Return ``environment.dynamics`` of unvalidated settings, or a new dict if that is no mapping."""
+    for name in ("environment", "dynamics"):
+        settings = settings.get(name) if isinstance(settings, dict) else None
+    return settings if isinstance(settings, dict) else {}

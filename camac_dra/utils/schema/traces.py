@@ -425,6 +425,13 @@ class DynamicsConfig(Section):
         is_recorded = self.traits is not None and self.traits.kind == self.kind and self.kind not in KINDS
         return self.traits if is_recorded else declared_traits(self.kind)
 
+    @property
+    def family(self) -> str:
+        """``kind``, or the built-in scenario whose section a subclass uses instead of ``options``."""
+        base = self.value_at("traits.extends")
+        has_section = base in ("replay", "sessions") and getattr(self, base) is not None
+        return base if has_section and not self.options else self.kind
+
     def scenario_defaults(self) -> dict[str, Any]:
         """Return the environment's defaults in this scenario, or in the built-in one that it extends."""
         kind = self.kind if self.kind in KINDS else self.value_at("known_traits.extends")
@@ -462,22 +469,23 @@ class DynamicsConfig(Section):
         if "evaluation" in self.options:
             length = self.options["evaluation"].get(self.value_at("known_traits.length_option"))
             return length if isinstance(length, int) and length > 0 else None  # the scenario checks it
-        evaluation = self.replay.evaluation if self.kind == "replay" and self.replay else None
+        evaluation = self.replay.evaluation if self.family == "replay" and self.replay else None
         return None if evaluation is None else evaluation.episode_length
 
     @property
     def publishes_prices(self) -> bool:
         """Whether prices, or forecasts of them, are declared to be known ahead of time."""
-        if self.kind == "replay":
+        if self.family == "replay":
             return self.replay is not None and self.replay.price_published is not None
         return self.options.get("price_published") is not None
 
     @property
     def has_price_trace(self) -> bool:
         """Whether the dynamics replay a price trace."""
-        if self.kind == "replay":
-            return self.replay is not None and self.replay.price is not None
-        return bool(self.value_at("known_traits.has_price_trace"))
+        traits = self.known_traits
+        if traits is not None and traits.extends == "replay":
+            return traits.has_price_trace or bool(self.value_at("replay.price") or self.options.get("price"))
+        return traits is not None and traits.has_price_trace
 
     @property
     def training_options(self) -> dict[str, Any]:
