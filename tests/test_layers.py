@@ -22,6 +22,8 @@ LAYERS = (
     "utils",
     "migrations",
 )
+CORE = ("models.acting", "models.factory", "deployment.runtime")
+APPLICATIONS = ("models.forecasting", "models.networks.slack")
 
 
 def lint_imports(pyproject: Path, folder: Path) -> subprocess.CompletedProcess[str]:
@@ -37,19 +39,21 @@ def lint_imports(pyproject: Path, folder: Path) -> subprocess.CompletedProcess[s
 
 
 def make_package(folder: Path, imports: dict[str, str]) -> None:
-    """Write a package with one module per layer, taking each module's source from ``imports``."""
+    """Write a package with the modules that the contracts name, taking each module's source from ``imports``."""
     package = folder / "camac_dra"
     package.mkdir()
     (package / "__init__.py").touch()
-    for layer in LAYERS:
-        (package / f"{layer}.py").write_text(imports.get(layer, ""))
+    for module in (*LAYERS, "models.networks", *CORE, *APPLICATIONS):
+        path = package.joinpath(*module.split("."))
+        path.mkdir()
+        (path / "__init__.py").write_text(imports.get(module, ""))
 
 
 @pytest.mark.slow
 def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
-    assert "2 kept, 0 broken" in result.stdout
+    assert "3 kept, 0 broken" in result.stdout
     assert "No matches for ignored import" not in result.stdout
 
 
@@ -85,15 +89,24 @@ def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: P
     make_package(tmp_path, {})
     for folder in folders:
         package = tmp_path / "camac_dra" / folder
-        package.with_suffix(".py").unlink()
-        package.mkdir()
-        (package / "__init__.py").touch()
         (package / "a.py").write_text("from . import b")
         (package / "b.py").write_text(hint)
     result = lint_imports(root / "pyproject.toml", tmp_path)
     assert result.returncode == 1
     for folder in folders:
         assert f"No cycles are allowed in camac_dra.{folder}" in result.stdout
+
+
+@pytest.mark.slow
+def test_linter_detects_imports_of_a_way_of_bidding_in_the_core(root: Path, tmp_path: Path) -> None:
+    make_package(
+        tmp_path, dict.fromkeys(CORE, "".join(f"import camac_dra.{name}\n" for name in APPLICATIONS))
+    )
+    result = lint_imports(root / "pyproject.toml", tmp_path)
+    assert result.returncode == 1
+    for module in CORE:
+        for application in APPLICATIONS:
+            assert f"camac_dra.{module} -> camac_dra.{application}" in " ".join(result.stdout.split())
 
 
 def test_only_rllib_and_adapter_packages_import_rllib(root: Path) -> None:

@@ -114,7 +114,7 @@ def test_learning_update_pauses_while_the_agents_make_a_decision(trained: Path, 
     assert started.wait(TIMEOUT)
     with background.deciding():
         deciding.set()
-        background.act(24, seen)
+        background.observe(24, seen)
         assert background.collect(0.3) is None
         assert learner.get_state()["optimizer_steps"].tolist() == [0, 0, 0]
     assert background.collect(TIMEOUT).state["optimizer_steps"].min() > 0

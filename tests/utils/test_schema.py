@@ -94,7 +94,11 @@ def test_settings_page_states_the_restrictions_on_each_setting(name: str, ending
 
 def test_conditions_for_a_setting_to_apply_refer_to_known_configuration_paths() -> None:
     assert len({str(condition) for condition in If}) == len(If.__members__)
-    assert {condition.path for condition in If} - settings().keys() == {"learns", "model.network"}
+    assert {condition.path for condition in If} - settings().keys() == {
+        "learns",
+        "model.network",
+        "environment.dynamics.family",
+    }
 
 
 def test_every_setting_has_a_description() -> None:
