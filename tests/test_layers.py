@@ -39,7 +39,7 @@ def lint_imports(pyproject: Path, folder: Path) -> subprocess.CompletedProcess[s
 
 
 def make_package(folder: Path, imports: dict[str, str]) -> None:
-    """Write a package with the modules that the contracts name, taking each module's source from ``imports``."""
+    """Write a package with the modules that the contracts name, and their sources from ``imports``."""
     package = folder / "camac_dra"
     package.mkdir()
     (package / "__init__.py").touch()
