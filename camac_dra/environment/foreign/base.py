@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, CheckpointError
@@ -93,6 +94,14 @@ class ThirdPartyEnvironment(ABC):
     @abstractmethod
     def own_views(self) -> list[tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]]:
         """Return each wrapped object with its latest observations and infos by agent, as it gave them."""
+
+    def call_baseline(self, name: str, baseline: Baseline) -> Any:
+        """Return a baseline's actions by agent for the first entry of `own_views`, unchecked.
+
+        Raises:
+            ConfigurationError: the baseline, which the message calls ``name``, raised an exception.
+        """
+        return baseline_actions(name, baseline, *self.own_views()[0])
 
     @abstractmethod
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:

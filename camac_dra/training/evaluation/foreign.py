@@ -6,7 +6,6 @@ Axes: E episodes, N agents.
 from __future__ import annotations
 
 import copy
-import inspect
 import math
 import operator
 import zlib
@@ -20,6 +19,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, draw_seed, group_of
+from camac_dra.environment.foreign.baselines import Baseline
 from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.vector_api import StepResult
@@ -37,9 +37,6 @@ from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
 
-# Maps the unwrapped environment and the observations by agent to actions by agent. It also receives the infos
-# if it has a parameter named ``infos``.
-Baseline = Callable[..., Mapping[Hashable, Any]]
 RANDOM = "random"
 MAX_BATCHED_EPISODES = 1024  # that a batched simulator runs at once
 _RANDOM_STREAM = 1  # decouples random actions from an environment with the same seed
@@ -184,18 +181,9 @@ def run_baseline(
     env = factory(num_envs, seed, autoreset=False, isolated=True)
     opponent = RandomPolicy()
     opponent.seed(seed)
-    wants_infos = "infos" in inspect.signature(baseline).parameters
 
     def step() -> StepResult:
-        ((instance, observations, infos),) = env.own_views()
-        kwargs = {"infos": infos} if wants_infos else {}
-        try:
-            actions = baseline(instance, observations, **kwargs)
-        except Exception as error:  # user code can raise anything
-            raise ConfigurationError(
-                f"baseline {name!r} raised {type(error).__name__}: {error}. A baseline must take "
-                "(env, observations) and return a mapping from agents to actions"
-            ) from error
+        actions = env.call_baseline(name, baseline)
         if side is not None and isinstance(actions, Mapping):
             random_actions = opponent.actions_in(env)
             for index in np.flatnonzero(~side).tolist():
