@@ -28,6 +28,7 @@ from ray.rllib.utils.metrics import (
 )
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
+from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module, get_agent_modules
 from camac_dra.rllib.failures import ReportingEnvRunner
@@ -113,7 +114,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         entropy = None if settings.get("seed") is None else [settings["seed"], self.worker_index or 0]
         own_seed = runner_seed(self)
         seed = np.random.SeedSequence(entropy if own_seed is None else own_seed).generate_state(1)[0]
-        core = self._make_core(dict(settings), int(seed))
+        with in_worker(self.worker_index or 0, runners):
+            core = self._make_core(dict(settings), int(seed))
         self.env = ArrayEnv(core)
         self._credit = RewardCredit.of(core, self.config.gamma)
         set_needs_reset(self, True)

@@ -44,6 +44,7 @@ class RLlibEnvironment(MultiAgentEnv):
     """
 
     gave_way: np.ndarray
+    shows_rows = True  # see `ThirdPartyEnvironment`
     vectorized: ClassVar[Callable[..., VectorMultiAgentEnvironment]] = VectorEnvironment
 
     def __init__(self, config: Mapping[str, Any], agreement: Agreement | None = None) -> None:

@@ -35,11 +35,13 @@ class ThirdPartyEnvironment(ABC):
             list, the last number in each row says whether that row is valid, as in the built-in `graph` and
             `field` observations.
         turn_based: whether agents move one at a time.
+        discounts_own_moves: whether rewards are discounted once per action of their agent, not per step.
         state_size: the length S of the global state in `states`; 0 if states are not read.
     """
 
     shows_rows = False
     turn_based = False
+    discounts_own_moves = False
     state_size = 0
 
     def __init__(self, common: CommonSpaces, num_envs: int) -> None:

@@ -19,7 +19,8 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
-from camac_dra.environment.foreign.conversions import TupleEnvironment, TurnBasedGame
+from camac_dra.environment.foreign.conversions import TurnBasedGame
+from camac_dra.environment.foreign.gymnasium_envs import ALL_AGENTS, GymnasiumEnvironment
 from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
@@ -27,7 +28,6 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 SETTING = "environment.factory"
-ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
 _METHODS = ("reset", "step", "observation_space", "action_space")  # of a ParallelEnv
 _CHECKING_WRAPPERS = (
     "OrderEnforcingWrapper",
@@ -55,8 +55,9 @@ def possible_agents(env: Any) -> list[Hashable]:
     if missing or not names:
         raise ConfigurationError(
             f"{kind} has no {', '.join(missing) or 'possible_agents'}. The environment must be a ParallelEnv "
-            "or AECEnv (PettingZoo) that lists all its agents in possible_agents, a Gymnasium environment "
-            "with a Tuple of spaces, or a VMAS environment from a factory that requires num_envs"
+            "or AECEnv (PettingZoo) that lists all its agents in possible_agents, a MultiAgentEnv (RLlib), "
+            "a Gymnasium environment with a Tuple or Dict of spaces, or a VMAS environment from a factory "
+            "that requires num_envs"
         )
     texts = [str(name) for name in names]
     if len(set(texts)) < len(texts):
@@ -68,7 +69,7 @@ def possible_agents(env: Any) -> list[Hashable]:
 
 def _class_name(env: Any) -> str:
     """Return the name of the user's class, also if `as_parallel` has wrapped it."""
-    return type(env.unwrapped if isinstance(env, TupleEnvironment | TurnBasedGame) else env).__name__
+    return type(env.unwrapped if isinstance(env, GymnasiumEnvironment | TurnBasedGame) else env).__name__
 
 
 def remove_redundant_wrappers(env: Any) -> None:

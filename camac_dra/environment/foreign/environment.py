@@ -29,6 +29,7 @@ from camac_dra.environment.foreign.checked import (
     possible_agents,
 )
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
+from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
 from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.states import StateReader
@@ -63,7 +64,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def __init__(
         self,
-        factory: Callable[[], Any],
+        factory: Callable[[], Any] | Sequence[Callable[[], Any]],
         num_envs: int = 1,
         seed: int = 0,
         *,
@@ -75,8 +76,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """Create `num_envs` environments.
 
         Args:
-            factory: a callable without arguments that returns a ``ParallelEnv``, an ``AECEnv``, or a
-                Gymnasium environment with a Tuple of spaces; called once per environment.
+            factory: a callable without arguments that returns a ``ParallelEnv``, an ``AECEnv``, a
+                ``MultiAgentEnv``, or a Gymnasium environment with a Tuple or Dict of spaces; called once per
+                environment. It may also be a sequence of B such callables.
             num_envs: the number of environments, B.
             seed: seeds the generator from which episode seeds are drawn.
             max_steps: episodes are truncated after this many steps; None for no limit.
@@ -96,18 +98,19 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             raise ConfigurationError(
                 "isolated: needs autoreset=False, since all instances are replaced at once"
             )
-        self._factory = factory
+        self._factories = factory if isinstance(factory, Sequence) else [factory] * num_envs
         self._max_steps = max_steps
         self._isolated = isolated
-        env = self._create()
+        env = self._create(0)
         # Isolated episodes create their own instances; until then, the first one stands in for them.
-        self.envs = [env, *(env if isolated else self._create(env) for _ in range(num_envs - 1))]
+        self.envs = [env, *(env if isolated else self._create(index, env) for index in range(1, num_envs))]
         self._shared_generators = shared_generators(env) if isolated else []
         self._names = possible_agents(env)
         agent_spaces = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
         super().__init__(CommonSpaces(self._names, *agent_spaces), num_envs)
         self.shows_rows = getattr(env, "shows_rows", False) is True
         self.turn_based = isinstance(env, TurnBasedGame)
+        self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
         self._index = {name: index for index, name in enumerate(self._names)}
         self._autoreset = autoreset
         self._action_history: list[list[np.ndarray]] = [
@@ -321,9 +324,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self._action_history[env_index] = []
         self._update_present(env_index)
 
-    def _create(self, other: Any = None) -> Any:
+    def _create(self, env_index: int, other: Any = None) -> Any:
         """Return a new instance, which must be distinct from ``other``."""
-        env = as_parallel(self._factory(), self._max_steps)
+        env = as_parallel(self._factories[env_index](), self._max_steps)
         if other is not None and getattr(env, "unwrapped", env) is getattr(other, "unwrapped", other):
             raise ConfigurationError(
                 "the factory must create a new environment in every call, but returned the same object twice"
@@ -333,7 +336,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     def _replace(self, env_index: int, seed: int) -> None:
         """Put a new instance in the place of a closed environment, ready for the next episode in order."""
         with self._randomness(seed, -1):
-            self.envs[env_index] = self._create()
+            self.envs[env_index] = self._create(env_index)
             self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
             for _ in range(next(self._earlier_resets)):
                 self.copies[env_index].reset(seed)

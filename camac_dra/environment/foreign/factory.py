@@ -8,8 +8,7 @@ import re
 import shlex
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
-from functools import partial
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 import gymnasium
@@ -17,8 +16,8 @@ from packaging.requirements import Requirement
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
+from camac_dra.environment.foreign.env_context import Placement, call_factory, current_placement
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
-from camac_dra.environment.foreign.values import copy_data
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
@@ -51,12 +50,14 @@ class ForeignFactory:
     It is imported in the process that creates the environments, so it must be importable in every worker,
     including remote env runners. The path must come from the user's own configuration.
 
-    A callable that requires the argument ``num_envs`` is called once, and must return a VMAS batch.
+    A callable that requires the argument ``num_envs`` is called once, and must return a VMAS batch. One that
+    creates RLlib's ``MultiAgentEnv`` gets the option ``config`` and the ``placement`` as an ``EnvContext``.
     """
 
     path: str
     options: Mapping[str, Any] = field(default_factory=dict)
     max_episode_length: int | None = None
+    placement: Placement = field(default_factory=Placement)
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -90,8 +91,10 @@ class ForeignFactory:
         limits: dict[str, Any] = {"max_steps": self.max_episode_length, "autoreset": autoreset}
         try:
             if not self.batched:
+                # Evaluation's episodes must not depend on how many of them run at once.
+                makers = [self._at(index if autoreset else 0).make for index in range(num_envs)]
                 return ForeignVectorEnvironment(
-                    self.make, num_envs, seed, states=states, isolated=isolated, **limits
+                    makers, num_envs, seed, states=states, isolated=isolated, **limits
                 )
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
@@ -130,7 +133,7 @@ class ForeignFactory:
         """
         factory = self._load()
         try:
-            return factory(**copy_data(dict(self.options)), **arguments)
+            return call_factory(factory, {**self.options, **arguments}, self.placement)
         except Exception as error:  # third-party code may raise anything
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
@@ -140,10 +143,14 @@ class ForeignFactory:
                 f"Check {suspect}the arguments in environment.factory_options"
             ) from error
 
+    def _at(self, vector_index: int) -> ForeignFactory:
+        return replace(self, placement=replace(current_placement(), vector_index=vector_index))
+
     def _load(self) -> Callable[..., Any]:
         if re.fullmatch(GYMNASIUM_ID, self.path):
             module = _REGISTERED_BY.get(self.path.partition("-")[0])
-            return partial(gymnasium.make, self.path if module is None else f"{module}:{self.path}")
+            name = self.path if module is None else f"{module}:{self.path}"
+            return lambda **options: gymnasium.make(name, **options)
         try:
             return import_callable(self.path, SETTING)
         except ConfigurationError as error:

@@ -46,7 +46,7 @@ class RewardCredit:
         self._turn_based = env.turn_based
         self._team_reward = isinstance(env, TrainingView) and env.team_reward
         # A team needs one clock, or its members would gain by leaving. A round counts as one step.
-        self._by_step = self._team_reward or not env.turn_based
+        self._by_step = self._team_reward or not env.discounts_own_moves
         self._step_discount = gamma ** (1 / len(env.agent_ids)) if env.turn_based else gamma
         self._initial_discount = 0.0 if self._team_reward else 1.0
         self.reset()

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
@@ -272,7 +273,8 @@ class EnvRunner:
         self._updates = -1  # version of the current weights; -1 until the first ones arrive
         num_envs, self._steps = learner.sampled(config)
         self._draw_seeds(0)
-        self.env = factory(num_envs, self.env_seed)
+        with in_worker(worker_index, config.training.num_workers):
+            self.env = factory(num_envs, self.env_seed)
         self._episodes = EpisodeManager(
             self.env,
             gamma=None if learner.sums_rewards else config.model.gamma,

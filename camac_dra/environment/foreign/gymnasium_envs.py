@@ -1,0 +1,293 @@
+"""Presents Gymnasium environments, which include RLlib's, through PettingZoo's parallel API."""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any
+
+import gymnasium
+import numpy as np
+from gymnasium import spaces
+from gymnasium.wrappers import PassiveEnvChecker
+
+from camac_dra.environment.foreign.env_context import is_multi_agent_env
+from camac_dra.environment.foreign.spaces import MASK
+from camac_dra.environment.foreign.values import copy_data, describe_value
+from camac_dra.utils.errors import ConfigurationError
+
+ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
+MAX_IDLE_STEPS = 100_000  # in a row, in which no agent acts
+
+ByAgent = dict[Hashable, Any]
+Step = tuple[ByAgent, ByAgent, ByAgent, ByAgent, ByAgent]
+
+
+class GymnasiumEnvironment:
+    """The part of the parallel API that does not depend on how an environment lists its agents' values."""
+
+    def __init__(
+        self,
+        env: Any,
+        names: Sequence[Hashable],
+        observations: Sequence[spaces.Space[Any]],
+        actions: Sequence[spaces.Space[Any]],
+    ) -> None:
+        _disable_single_agent_checks(env)
+        self.env = env
+        self.unwrapped = env.unwrapped
+        self.possible_agents = list(names)
+        self.agents: list[Hashable] = []
+        self._observation_spaces = dict(zip(names, observations, strict=True))
+        self._action_spaces = dict(zip(names, actions, strict=True))
+
+    def observation_space(self, agent: Hashable) -> spaces.Space[Any]:
+        """Return an agent's observation space."""
+        return self._observation_spaces[agent]
+
+    def action_space(self, agent: Hashable) -> spaces.Space[Any]:
+        """Return an agent's action space."""
+        return self._action_spaces[agent]
+
+    def state(self) -> Any:
+        """Return the environment's global state, or raise ``NotImplementedError`` if it has none."""
+        state = getattr(self.unwrapped, "state", None)
+        if not callable(state):
+            raise NotImplementedError
+        return state()
+
+    def render(self) -> Any:
+        """Return the environment's rendering."""
+        return self.env.render()
+
+    def close(self) -> None:
+        """Close the environment."""
+        self.env.close()
+
+
+class TupleEnvironment(GymnasiumEnvironment):
+    """A Gymnasium environment whose observations, actions and rewards have one entry per agent.
+
+    The agents are named ``agent_0``, ``agent_1`` and so on. A single reward is the team's, and is split
+    equally. A single termination flag applies to all agents, and so do the infos, except that an
+    ``action_mask`` must have one entry per agent.
+    """
+
+    def __init__(self, env: Any) -> None:
+        observations = _agent_spaces(env.observation_space)
+        actions = _agent_spaces(env.action_space)
+        if not actions or len(observations) != len(actions):
+            raise ConfigurationError(
+                "a Gymnasium environment must have a Tuple of observation spaces and a Tuple of action "
+                "spaces, with one entry per agent, or two Dicts keyed by agent, got "
+                f"{env.observation_space} and {env.action_space}"
+            )
+        super().__init__(env, [f"agent_{index}" for index in range(len(actions))], observations, actions)
+
+    def reset(self, seed: int | None = None) -> tuple[ByAgent, ByAgent]:
+        """Start an episode, and return the observations and infos by agent."""
+        observations, info = self.env.reset(seed=seed)
+        self.agents = list(self.possible_agents)
+        return self._by_agent("observations", observations), self._infos(info)
+
+    def step(self, actions: ByAgent) -> Step:
+        """Advance by one step. An agent without an action, such as a finished one, gets a placeholder."""
+        joint_action = tuple(
+            actions[agent] if agent in actions else _placeholder(space)
+            for agent, space in self._action_spaces.items()
+        )
+        observations, rewards, terminated, truncated, info = self.env.step(joint_action)
+        count = len(self.possible_agents)
+        if _is_scalar(rewards):
+            rewards = [rewards / count] * count
+        terminations = self._by_agent("terminations", _repeated(terminated, count))
+        truncations = self._by_agent("truncations", _repeated(truncated, count))
+        self.agents = [agent for agent in self.agents if not (terminations[agent] or truncations[agent])]
+        return (
+            self._by_agent("observations", observations),
+            self._by_agent("rewards", rewards),
+            terminations,
+            truncations,
+            self._infos(info),
+        )
+
+    def _by_agent(self, label: str, values: Any) -> ByAgent:
+        count = len(self.possible_agents)
+        if _is_scalar(values) or isinstance(values, Mapping) or len(values) != count:
+            raise ConfigurationError(
+                f"the {label} must have one entry for each of {count} agents, got {describe_value(values)}"
+            )
+        return dict(zip(self.possible_agents, values, strict=True))
+
+    def _infos(self, info: Any) -> ByAgent:
+        if not isinstance(info, Mapping):
+            return self._by_agent("infos", info) if info else {}
+        if info.get(MASK) is None:
+            return dict.fromkeys(self.possible_agents, info)
+        masks = self._by_agent("action masks", info[MASK])
+        return {agent: {**info, MASK: mask} for agent, mask in masks.items()}
+
+
+class DictEnvironment(GymnasiumEnvironment):
+    """RLlib's ``MultiAgentEnv``, or a Gymnasium environment whose two spaces are Dicts keyed by agent.
+
+    As in RLlib, the agents that act next are those that got an observation and are not done. Steps in which
+    nobody would act are taken at once, and their rewards are added up. A single reward is split equally among
+    the agents that acted, and a single flag applies to all agents.
+    """
+
+    def __init__(self, env: Any) -> None:
+        self._follows_rllib = is_multi_agent_env(env)
+        names = _rllib_agents(env) if self._follows_rllib else dict_keys(env)
+        observations, actions = (
+            [_space_of(env, kind, name) for name in names] for kind in ("observation", "action")
+        )
+        super().__init__(env, names, observations, actions)
+        self.shows_rows = getattr(self.unwrapped, "shows_rows", False)
+        self._seen: set[Hashable] = set()  # the agents that have appeared in this episode
+        self._done: set[Hashable] = set()
+        self._early_rewards: ByAgent = {}  # paid before the episode's first action
+
+    def reset(self, seed: int | None = None) -> Any:
+        """Start an episode, and return the observations and infos when the first agents are to act."""
+        result = self.env.reset(seed=seed)
+        if not _starts_with_dict(result, 2):
+            return result  # for `CheckedEnvironment` to report
+        observations, infos = result
+        self.agents = list(observations)
+        self._seen = set(observations)
+        self._done = set()
+        self._early_rewards = {}
+        if not self.agents:
+            observations, self._early_rewards, _, _, infos = self.step({})
+        return observations, _with_masks(infos)
+
+    def step(self, actions: ByAgent) -> Any:
+        """Advance until an agent must act or the episode ends."""
+        if not self._follows_rllib:  # Gymnasium's Dict has no action that leaves an agent out
+            actions = {**{a: _placeholder(self._action_spaces[a]) for a in self._done}, **actions}
+        rewards, self._early_rewards = self._early_rewards, {}
+        total: Step = ({}, rewards, {}, {}, {})
+        observations, _, terminations, truncations, infos = total
+        acting = self.agents
+        for _ in range(MAX_IDLE_STEPS):
+            result = self.env.step(actions)
+            if not _starts_with_dict(result, 5):
+                return result
+            observed, paid, terminated, truncated, info = result
+            for agent, reward in self._rewards(paid).items():
+                rewards[agent] = rewards[agent] + reward if agent in rewards else reward
+            observations.update(observed)
+            terminations.update(_flags(terminated))
+            truncations.update(_flags(truncated))
+            infos.update(_with_masks(info))
+            if self._ends(observed, terminated, truncated) or self.agents:
+                rewards.update({a: 0.0 for a in acting if a not in rewards and a not in observations})
+                return total
+            actions = {}
+        raise ConfigurationError(
+            f"no agent got an observation in {MAX_IDLE_STEPS:,} steps. To end the episode, set "
+            f"{ALL_AGENTS!r} in the terminations or truncations"
+        )
+
+    def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
+        if isinstance(rewards, Mapping):
+            return rewards
+        if not _is_scalar(rewards):
+            raise ConfigurationError(f"rewards must be a dict keyed by agent, got {describe_value(rewards)}")
+        team = self.agents or self.possible_agents
+        return dict.fromkeys(team, rewards / len(team))
+
+    def _ends(self, observed: ByAgent, terminated: Any, truncated: Any) -> bool:
+        """Update ``agents`` from the results of one step, and return whether the episode is over.
+
+        It is over once all agents are done, unless ``__all__`` is false and others have yet to appear.
+        """
+        self._follows_rllib |= isinstance(terminated, Mapping) and ALL_AGENTS in terminated
+        terminated, truncated = _flags(terminated), _flags(truncated)
+        flagged = {key for flags in (terminated, truncated) for key, flag in flags.items() if flag}
+        returned = {agent for agent in self._done if agent in terminated or agent in truncated}
+        self._done = (self._done - (returned & observed.keys())) | (flagged & self._action_spaces.keys())
+        self._seen.update(observed)
+        expected = self.possible_agents if ALL_AGENTS in terminated | truncated else self._seen
+        self.agents = [] if ALL_AGENTS in flagged else [a for a in observed if a not in self._done]
+        return not self.agents and (ALL_AGENTS in flagged or self._done.issuperset(expected))
+
+
+def dict_keys(env: Any) -> list[Hashable]:
+    """Return the keys of an environment's two spaces if they are Dicts with the same keys, or else none."""
+    observations, actions = (getattr(env, name, None) for name in ("observation_space", "action_space"))
+    if not all(isinstance(space, spaces.Dict | dict) for space in (observations, actions)):
+        return []
+    return list(actions) if set(actions) == set(observations) else []  # type: ignore[arg-type]
+
+
+def _rllib_agents(env: Any) -> list[Hashable]:
+    """Return the agents of a ``MultiAgentEnv``, in an order that is the same in every process."""
+    core = env if hasattr(env, "possible_agents") else env.unwrapped
+    names = list(core.possible_agents or core.agents)
+    unordered = set(getattr(core, "_agent_ids", ()))
+    if unordered.issuperset(names):  # RLlib has listed them in the order of this set
+        names = sorted(unordered, key=lambda name: (len(str(name)), str(name)))
+    names = list(dict.fromkeys([*names, *(core.action_spaces or dict_keys(core))]))
+    if not names:
+        raise ConfigurationError(
+            f"{type(core).__name__} lists no agents. Set possible_agents to all agents that may appear"
+        )
+    return names
+
+
+def _space_of(env: Any, kind: str, agent: Hashable) -> spaces.Space[Any]:
+    """Return an agent's space of a ``kind``, "observation" or "action"."""
+    if not is_multi_agent_env(env):
+        return getattr(env, f"{kind}_space")[agent]  # type: ignore[no-any-return]
+    try:
+        space = env.get_wrapper_attr(f"get_{kind}_space")(agent)
+    except KeyError:
+        space = None
+    if not isinstance(space, spaces.Space):
+        raise ConfigurationError(
+            f"the {kind} space of {agent!r} must be a Gymnasium space, got {describe_value(space)}. Set "
+            f"{kind}_spaces to a dict with a space for each of possible_agents"
+        )
+    return space
+
+
+def _starts_with_dict(result: Any, length: int) -> bool:
+    return isinstance(result, tuple | list) and len(result) == length and isinstance(result[0], Mapping)
+
+
+def _flags(flags: Any) -> ByAgent:
+    return dict(flags) if isinstance(flags, Mapping) else {ALL_AGENTS: flags}
+
+
+def _with_masks(infos: Any) -> Any:
+    """Return the infos, after moving the entries of a top-level ``action_mask`` to their agents."""
+    if not isinstance(infos, Mapping) or not isinstance(infos.get(MASK), Mapping):
+        return infos or {}
+    return {**infos, **{agent: {**infos.get(agent, {}), MASK: mask} for agent, mask in infos[MASK].items()}}
+
+
+def _agent_spaces(space: Any) -> Sequence[spaces.Space[Any]]:
+    return list(space) if isinstance(space, spaces.Tuple | tuple | list) else []
+
+
+def _is_scalar(value: Any) -> bool:
+    return not hasattr(value, "__len__") or getattr(value, "ndim", 1) == 0
+
+
+def _repeated(flags: Any, count: int) -> Any:
+    return [flags] * count if _is_scalar(flags) else flags
+
+
+def _placeholder(space: Any) -> Any:
+    if isinstance(space, spaces.Box):
+        return np.clip(np.zeros(space.shape, space.dtype), space.low, space.high)
+    return copy_data(space.start)
+
+
+def _disable_single_agent_checks(env: Any) -> None:
+    """Switch off the checks that ``gymnasium.make`` adds, which expect one reward and one flag."""
+    while isinstance(env, gymnasium.Wrapper):
+        if isinstance(env, PassiveEnvChecker):
+            env.checked_reset = env.checked_step = env.checked_render = True
+        env = env.env
