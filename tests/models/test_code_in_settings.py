@@ -25,6 +25,7 @@ DATA_SETTINGS = {
     "environment.constraints.access",
     "environment.constraints.groups",
     "environment.patience",
+    "environment.score_metric",
     "environment.topology_options.edges",
     "environment.topology_options.file",
     "environment.whole_units",

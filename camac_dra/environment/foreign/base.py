@@ -15,6 +15,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
+from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, CheckpointError
@@ -31,6 +32,7 @@ class ThirdPartyEnvironment(ABC):
 
     Attributes:
         spaces: the agents' own spaces, and their conversion to and from the common spaces.
+        info_metrics: collects ``environment.metrics`` for the episodes in each `StepResult`.
         shows_rows: whether a two-dimensional observation is a list of rows (true) or a grid (false). In a
             list, the last number in each row says whether that row is valid, as in the built-in `graph` and
             `field` observations.
@@ -44,9 +46,10 @@ class ThirdPartyEnvironment(ABC):
     discounts_own_moves = False
     state_size = 0
 
-    def __init__(self, common: CommonSpaces, num_envs: int) -> None:
+    def __init__(self, common: CommonSpaces, num_envs: int, metrics: Mapping[str, str] | None = None) -> None:
         self.num_envs = num_envs
         self.spaces = common
+        self.info_metrics = InfoMetrics(metrics or {}, common.names, num_envs)
         self.agent_ids = [str(name) for name in common.names]
         self.single_observation_space = common.observation
         self.single_action_space = common.action

@@ -72,6 +72,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         autoreset: bool = True,
         states: bool = False,
         isolated: bool = False,
+        metrics: Mapping[str, str] | None = None,
     ) -> None:
         """Create `num_envs` environments.
 
@@ -88,6 +89,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             isolated: if true, each episode runs in a new instance, and the global random generators are
                 seeded for each of its steps. This is slower, but also makes an environment reproducible that
                 uses those generators or remembers earlier episodes. It excludes ``autoreset``.
+            metrics: the keys of the infos to report with each episode, as in ``environment.metrics``.
 
         Raises:
             ConfigurationError: the factory returns another kind of object or the same object twice, a space
@@ -107,7 +109,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self._shared_generators = shared_generators(env) if isolated else []
         self._names = possible_agents(env)
         agent_spaces = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
-        super().__init__(CommonSpaces(self._names, *agent_spaces), num_envs)
+        super().__init__(CommonSpaces(self._names, *agent_spaces), num_envs, metrics)
         self.shows_rows = getattr(env, "shows_rows", False) is True
         self.turn_based = isinstance(env, TurnBasedGame)
         self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
@@ -322,6 +324,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         with self._randomness(seed, 0):
             self.copies[env_index].reset(seed)
         self._action_history[env_index] = []
+        self.info_metrics.begin(env_index)
         self._update_present(env_index)
 
     def _create(self, env_index: int, other: Any = None) -> Any:
@@ -374,6 +377,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
                 transition = env.step(actions)
         else:  # even an empty context is measurable in a fast simulator
             transition = env.step(actions)
+        self.info_metrics.add(env_index, env.infos)
         if env.present != before:
             self._update_present(env_index)
         return transition
@@ -390,6 +394,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             "reward": reward,
             "return_per_agent": reward / len(self.copies[env_index].participants),
             "steps": float(self.copies[env_index].steps),
+            **self.info_metrics.finish(env_index),
         }
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:

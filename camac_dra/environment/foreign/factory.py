@@ -58,6 +58,7 @@ class ForeignFactory:
     options: Mapping[str, Any] = field(default_factory=dict)
     max_episode_length: int | None = None
     placement: Placement = field(default_factory=Placement)
+    metrics: Mapping[str, str] = field(default_factory=dict)
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -71,7 +72,9 @@ class ForeignFactory:
                 f"{SETTING}: must be a dotted path, got null. Set it to the function or class that creates "
                 "your environment, such as my_package.make_env"
             )
-        return cls(config.factory, dict(config.factory_options), config.max_episode_length)
+        return cls(
+            config.factory, dict(config.factory_options), config.max_episode_length, metrics=config.metrics
+        )
 
     def __call__(
         self,
@@ -88,7 +91,11 @@ class ForeignFactory:
             ConfigurationError: the path cannot be imported, the factory returns an unknown kind of object, or
                 its spaces are unsupported.
         """
-        limits: dict[str, Any] = {"max_steps": self.max_episode_length, "autoreset": autoreset}
+        limits: dict[str, Any] = {
+            "max_steps": self.max_episode_length,
+            "autoreset": autoreset,
+            "metrics": self.metrics,
+        }
         try:
             if not self.batched:
                 # Evaluation's episodes must not depend on how many of them run at once.

@@ -36,7 +36,13 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
     """
 
     def __init__(
-        self, env: Any, seed: int = 0, *, max_steps: int | None = None, autoreset: bool = True
+        self,
+        env: Any,
+        seed: int = 0,
+        *,
+        max_steps: int | None = None,
+        autoreset: bool = True,
+        metrics: Mapping[str, str] | None = None,
     ) -> None:
         """Wrap the result of ``vmas.make_env``. The other arguments are those of `ForeignVectorEnvironment`.
 
@@ -62,7 +68,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
             [_from_gym(space) for space in own_observations],
             [_from_gym(space) for space in map(env.get_agent_action_space, env.agents)],
         )
-        super().__init__(common, env.num_envs)
+        super().__init__(common, env.num_envs, metrics)
         self._max_steps = max_steps
         self._autoreset = autoreset
         self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
@@ -151,6 +157,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         self._steps = 0
         self._history = []
         self._returns[:] = 0.0
+        self.info_metrics.begin(slice(None))
         self._present[:] = True
         self._generators.seed(seed)
         self._read_observations(self._call("reset", seed=seed))
@@ -165,7 +172,8 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         active = self.present
         running = active[:, 0]  # (B,)
         self._steps += 1
-        observations, agent_rewards, terminations, truncations, _ = self._call("step", actions)
+        observations, agent_rewards, terminations, truncations, infos = self._call("step", actions)
+        self.info_metrics.add(slice(None), dict(zip(self.spaces.names, infos, strict=True)))
         self._read_observations(observations)
         rewards = _to_array(torch.stack(agent_rewards, 1)).reshape(active.shape).astype(np.float64)
         rewards[~running] = 0.0
@@ -175,7 +183,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         truncated = running & ~terminated & (_to_array(truncations) | (self._steps == self._max_steps))
         done = terminated | truncated
         final_observations = self._observations[done] if done.any() else None
-        episodes = [self._episode_metrics(reward) for reward in self._returns[done].tolist()]
+        episodes = [self._episode_metrics(world) for world in np.flatnonzero(done).tolist()]
         self._present[done] = False
         if self._autoreset and not self._present.any():
             self._begin_episodes(draw_seed(self._rng))
@@ -193,11 +201,13 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
             episodes=episodes,
         )
 
-    def _episode_metrics(self, reward: float) -> dict[str, float]:
+    def _episode_metrics(self, world: int) -> dict[str, float]:
+        reward = float(self._returns[world])
         return {
             "reward": reward,
             "return_per_agent": reward / len(self.agent_ids),
             "steps": float(self._steps),
+            **self.info_metrics.finish(world),
         }
 
     def _read_observations(self, batches: list[Any]) -> None:

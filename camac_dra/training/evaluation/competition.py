@@ -6,31 +6,37 @@ Axes: E episodes, N agents.
 from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, group_of
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.foreign import (
     RANDOM,
     BatchPolicy,
-    EpisodeReturns,
-    ForeignComparison,
     RandomPolicy,
     load_baselines,
     run_baseline,
     run_policy,
 )
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
+from camac_dra.training.evaluation.score_metric import METRIC_SCORE
+from camac_dra.training.evaluation.third_party_result import (
+    EpisodeReturns,
+    ForeignComparison,
+    group_label,
+    mean_interval,
+    metric_intervals,
+    metric_means,
+)
 from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable
-from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import SAMPLED
 
@@ -75,7 +81,7 @@ def _sums_to_zero(episodes: EpisodeReturns) -> bool:
 def _split(agent_ids: list[str]) -> Sides:
     if len(agent_ids) < 2:
         raise ConfigurationError("environment.competitive: needs at least two agents, but there is only one")
-    groups = [group_of(agent_id) for agent_id in agent_ids]
+    groups = list(map(group_label, agent_ids))
     names = groups if len(set(groups)) > 1 else agent_ids
     return {side: np.array(names) == side for side in dict.fromkeys(names)}
 
@@ -108,17 +114,25 @@ class Match:
 
 @dataclass(frozen=True)
 class SideResult:
-    """The returns (E,) of one side and of its opponents, each a mean over agents."""
+    """The returns (E,) of one side and of its opponents, and the side's metrics, as means over agents."""
 
     side: str
     returns: np.ndarray
     opponent_returns: np.ndarray
+    metrics: Mapping[str, np.ndarray] = field(default_factory=dict)
 
     @classmethod
     def of(cls, side: str, agents: np.ndarray, episodes: EpisodeReturns) -> SideResult:
-        """Return the result of the side that consists of ``agents`` (N,)."""
+        """Return the result of the side that consists of ``agents`` (N,).
+
+        A metric that only the other sides report counts for this side too.
+        """
         returns = np.nan_to_num(episodes.returns)
-        return cls(side, returns[:, agents].mean(1), returns[:, ~agents].mean(1))
+        metrics = {}
+        for key, values in episodes.agent_metrics.items():
+            is_silent = np.isnan(values[:, agents]).all(axis=1, keepdims=True)  # (E, 1)
+            metrics[key] = np.nanmean(np.where(agents | is_silent, values, np.nan), axis=1)
+        return cls(side, returns[:, agents].mean(1), returns[:, ~agents].mean(1), metrics)
 
     def shares(self) -> dict[str, float]:
         """Return the fractions of the episodes that the side won, drew and lost."""
@@ -187,7 +201,7 @@ def competitive_metrics(
 
 def comparable_score(evaluation: Mapping[str, Any]) -> float:
     """Return a validation's score or, in a competitive game, the part that is comparable between runs."""
-    return evaluation.get("against_random", evaluation["score"])
+    return evaluation.get(METRIC_SCORE, evaluation.get("against_random", evaluation["score"]))
 
 
 def _sampling(policy: BatchPolicy) -> BatchPolicy:
@@ -210,10 +224,11 @@ class CompetitiveComparison(ForeignComparison):
 
     against_random: dict[str, list[SideResult]]
 
-    def scores(self) -> list[tuple[str, np.ndarray]]:
-        """Return each policy's name and its return (E,) against random play, averaged over the sides."""
+    def deciding_values(self) -> list[tuple[str, np.ndarray]]:
+        """Return each policy's name and its metric or return (E,) against random play, over all sides."""
+        metric = self.score_metric
         return [
-            (name, np.mean([side.returns for side in sides], axis=0))
+            (name, np.mean([side.metrics[metric.key] if metric else side.returns for side in sides], axis=0))
             for name, sides in self.against_random.items()
         ]
 
@@ -224,7 +239,13 @@ class CompetitiveComparison(ForeignComparison):
     def to_dict(self) -> dict[str, Any]:
         """Return the comparison as JSON-serialisable values."""
         rows = [
-            {"name": name, "side": result.side, "return": vars(_interval(result)), **result.shares()}
+            {
+                "name": name,
+                "side": result.side,
+                "return": vars(mean_interval(result.returns)),
+                **result.shares(),
+                "metrics": metric_intervals(result.metrics),
+            }
             for name, results in self.against_random.items()
             for result in results
         ]
@@ -240,32 +261,42 @@ class CompetitiveComparison(ForeignComparison):
             [
                 name,
                 result.side,
-                str(_interval(result)),
+                *(str(mean_interval(values)) for values in [*result.metrics.values(), result.returns]),
                 *(f"{100 * s:.0f} %" for s in result.shares().values()),
             ]
             for name, results in self.against_random.items()
             for result in results
         ]
-        return ["policy", "side", "return against random [95 %]", "won", "drawn", "lost"], rows
+        return [
+            "policy",
+            "side",
+            *self.metric_headings(),
+            "return against random [95 %]",
+            "won",
+            "drawn",
+            "lost",
+        ], rows
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Show how often each side wins against random play."""
         trained = self.rows[0].name
-        won = {result.side: result.shares()["won"] for result in self.against_random[trained]}
         table = PageTable("Results against random play", *self.cells(), trained)
-        by_side = ", ".join(f"{100 * share:.0f} % as {side}" for side, share in won.items())
         finding = Finding(
             f"{title}: {self.num_episodes} test episodes per side, from the evaluation seed",
-            [f"Trained agents win {100 * np.mean(list(won.values())):.0f} % of games against random play."],
-            f"The trained agents win {by_side}.",
+            *self.headline(),
             [SINGLE_RUN_NOTE],
             sections=[PageSection("Results by side", self.caption().splitlines(), table=table)],
         )
         return Page([finding])
 
-
-def _interval(result: SideResult) -> Interval:
-    return stratified_bootstrap_interval(result.returns, np.random.default_rng(0), statistic=np.mean)
+    def headline(self) -> tuple[list[str], str]:
+        """Return the share of games won, unless the ``score_metric`` decides."""
+        if self.score_metric:
+            return super().headline()
+        won = {result.side: result.shares()["won"] for result in self.against_random[self.rows[0].name]}
+        by_side = ", ".join(f"{100 * share:.0f} % as {side}" for side, share in won.items())
+        answer = f"Trained agents win {100 * np.mean(list(won.values())):.0f} % of games against random play."
+        return [answer], f"The trained agents win {by_side}."
 
 
 def compare_sides(
@@ -302,7 +333,11 @@ def baselines_against_random(
 
 
 def side_metrics(results: list[SideResult]) -> dict[str, float]:
-    """Return each side's mean return against random play, and their mean as ``against_random``."""
+    """Return each side's mean return against random play, and their mean as ``against_random``.
+
+    The simulator's metrics in these games are averaged over the sides too.
+    """
     means = _means(results)
     by_side = {f"against_random/{side}": value for side, value in means.items()}
-    return {**by_side, "against_random": float(np.mean(list(means.values())))}
+    pooled = {key: np.stack([result.metrics[key] for result in results]) for key in results[0].metrics}
+    return {**by_side, "against_random": float(np.mean(list(means.values()))), **metric_means(pooled)}

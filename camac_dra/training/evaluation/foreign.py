@@ -1,6 +1,6 @@
 """Evaluation in third-party environments, against random actions and user-supplied baselines.
 
-Axes: E episodes, N agents.
+Axes: B parallel environments, K metrics, N agents.
 """
 
 from __future__ import annotations
@@ -11,31 +11,27 @@ import operator
 import zlib
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import closing
-from dataclasses import dataclass, replace
-from functools import cached_property
+from dataclasses import replace
 from typing import Any, Protocol
 
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, draw_seed, group_of
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, draw_seed
 from camac_dra.environment.foreign.baselines import Baseline
 from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
-from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
-from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
-from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict
+from camac_dra.training.evaluation.score_metric import ScoreMetric
+from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
-from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
-from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
-from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.model import MOST_LIKELY
+from camac_dra.utils.schema import EnvironmentConfig
 
 RANDOM = "random"
 MAX_BATCHED_EPISODES = 1024  # that a batched simulator runs at once
@@ -86,50 +82,6 @@ class RandomPolicy:
         masks = masks.reshape(*shape, -1)
         exists = np.arange(masks.shape[-1]) <= np.asarray(action_bounds(space)[1])[..., None]
         return (self._rng.random(masks.shape) * (masks & exists)).argmax(-1)
-
-
-@dataclass(frozen=True)
-class EpisodeReturns:
-    """The per-agent returns and episode lengths of one policy over E episodes."""
-
-    name: str
-    agent_ids: list[str]  # N
-    returns: np.ndarray  # (E, N) undiscounted, NaN if the agent neither acted nor was paid
-    steps: np.ndarray  # (E,)
-
-    @property
-    def per_agent(self) -> np.ndarray:
-        """The return of each of the E episodes, averaged over the agents that took part in it."""
-        return np.nanmean(self.returns, axis=1)
-
-    @property
-    def reward(self) -> np.ndarray:
-        """The sum of the agents' returns in each episode, (E,)."""
-        return np.nansum(self.returns, axis=1)
-
-    def by_kind(self) -> dict[str, float]:
-        """Return the mean return of each agent group.
-
-        Groups come from agent names: for example, ``adversary_0`` belongs to the group ``adversary``.
-        """
-        import pandas as pd  # slow to load, and training does not need it
-
-        returns = pd.DataFrame(self.returns, columns=[group_of(agent_id) for agent_id in self.agent_ids])
-        means = returns.melt().groupby("variable", sort=False)["value"].mean()
-        return {str(kind): float(mean) for kind, mean in means.items()}
-
-    def means(self) -> dict[str, float]:
-        """Return summary statistics over the episodes.
-
-        ``avg_reward`` and ``std_reward`` describe the team's return. ``return_per_agent`` is the mean return
-        of an agent, and ``steps`` is the mean episode length.
-        """
-        return {
-            "avg_reward": float(self.reward.mean()),
-            "std_reward": float(self.reward.std()),
-            "return_per_agent": float(self.per_agent.mean()),
-            "steps": float(self.steps.mean()),
-        }
 
 
 @preserved_global_generators()
@@ -212,6 +164,7 @@ def _run_episodes(
     """
     returns = []
     steps = []
+    metrics = []
     with closing(env):
         for _ in range(math.ceil(num_episodes / env.num_envs)):
             env.reset()
@@ -227,11 +180,13 @@ def _run_episodes(
                 lengths += result.active.any(axis=1)
             returns.append(np.where(was_active, batch_returns, np.nan))
             steps.append(lengths)
+            metrics.append(env.info_metrics.by_agent.copy())  # (B, K, N)
     return EpisodeReturns(
         name,
         list(env.agent_ids),
         np.concatenate(returns)[:num_episodes],
         np.concatenate(steps)[:num_episodes],
+        dict(zip(env.info_metrics.keys, np.concatenate(metrics)[:num_episodes].swapaxes(0, 1), strict=True)),
     )
 
 
@@ -280,112 +235,6 @@ def _sample(space: Any) -> Any:
         return (1.0 - share) * space.low + share * space.high
 
 
-NOTES = "Returns are undiscounted and cover the agents that took part. The team return is their sum."
-_BOOTSTRAP_SEED = 0
-
-
-@dataclass(frozen=True)
-class ForeignComparison(ComparisonResult):
-    """Results in a third-party environment: the trained policy, the baselines, the untrained policy."""
-
-    rows: list[EpisodeReturns]
-    num_episodes: int
-    seed: int
-    action_mode: str = MOST_LIKELY  # of the trained policy
-
-    @cached_property
-    def verdict(self) -> Verdict:
-        """The verdict against the baseline with the highest mean score, and the untrained agents."""
-        (subject, scores), *others = self.scores()
-        verdicts = {name: Verdict.of(subject, name, scores - theirs) for name, theirs in others}
-        control = verdicts.pop(UNTRAINED, None)
-        return min(verdicts.values(), key=lambda verdict: verdict.lead).controlled_by(control)
-
-    def scores(self) -> list[tuple[str, np.ndarray]]:
-        """Return each policy's name and its return per agent (E,), the trained policy first."""
-        return [(row.name, row.per_agent) for row in self.rows]
-
-    def evaluation(self) -> dict[str, Any]:
-        """Return the ``evaluation`` section of ``metrics.json``."""
-        trained = self.rows[0]
-        return {**trained.means(), "success_rate": None, "episodes": self.num_episodes, "seed": self.seed}
-
-    def to_dict(self) -> dict[str, Any]:
-        """Return the comparison as JSON-serialisable values."""
-        import pandas as pd
-
-        return {
-            "num_episodes": self.num_episodes,
-            "seed": self.seed,
-            "action_mode": self.action_mode,
-            "verdict": self.verdict.to_dict(),
-            "rows": [
-                {
-                    "name": row.name,
-                    "return_per_agent": vars(mean_interval(row)),
-                    "by_agent": pd.DataFrame(row.returns, columns=row.agent_ids).mean().to_dict(),
-                    "reward": float(row.reward.mean()),
-                    "steps": float(row.steps.mean()),
-                }
-                for row in self.rows
-            ],
-        }
-
-    def notes(self) -> str:
-        """Return the explanation of the table's figures."""
-        return NOTES
-
-    def caption(self) -> str:
-        """Return the text under the table."""
-        return "\n".join([self.verdict.text(), self.notes(), *action_mode_notes(self.action_mode)])
-
-    def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return the column headings and one row of cells per policy."""
-        kinds = [row.by_kind() for row in self.rows]
-        shown = list(kinds[0]) if len(kinds[0]) > 1 else []
-        rows = [
-            [
-                row.name,
-                str(mean_interval(row)),
-                *("–" if np.isnan(means[kind]) else f"{means[kind]:.2f}" for kind in shown),
-                f"{row.reward.mean():.2f}",
-                f"{row.steps.mean():.1f}",
-            ]
-            for row, means in zip(self.rows, kinds, strict=True)
-        ]
-        return ["policy", "return per agent [95 %]", *shown, "team", "steps"], rows
-
-    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
-        """Rank the policies by their return per agent."""
-        trained, *others = self.rows
-        verdict = self.verdict
-        best = next(row for row in others if row.name == verdict.baseline)
-        trained_return = trained.per_agent.mean()
-        best_return = best.per_agent.mean()
-        headings, rows = self.cells()
-        intervals = enumerate(map(mean_interval, self.rows))
-        dots = [
-            make_dot_entry(interval.estimate, (interval.low, interval.high), is_main_series=index == 0)
-            for index, interval in intervals
-        ]
-        table = PageTable("Return per test episode", headings, rows, trained.name, dots=dots)
-        relation = {"win": "earns", "tie": "ties with", "loss": "earns more:"}[verdict.outcome]
-        finding = Finding(
-            f"{title}: {self.num_episodes} test episodes, from the evaluation seed",
-            [
-                f"Trained agents earn {trained_return:.4g}.",
-                UNTRAINED_HEADLINE
-                if verdict.beaten
-                else f"The {best.name} baseline {relation} {best_return:.4g}.",
-            ],
-            f"The trained agents earn {trained_return:.4g} each per episode, "
-            f"against {best_return:.4g} for {best.name}.",
-            [SINGLE_RUN_NOTE],
-            sections=[PageSection("Results by policy", self.caption().splitlines(), table=table)],
-        )
-        return Page([finding])
-
-
 def compare_foreign(
     policy: JointPolicy,
     problem: EnvironmentConfig,
@@ -413,7 +262,7 @@ def compare_foreign(
             "so the rows of the comparison play different episodes. Derive its randomness from reset()'s "
             "seed, and keep its state in the instance, not in its class or module"
         )
-    return ForeignComparison([trained, *others], episodes, seed, policy.action_mode)
+    return ForeignComparison([trained, *others], episodes, seed, policy.action_mode, ScoreMetric.of(problem))
 
 
 @preserved_global_generators()
@@ -462,15 +311,3 @@ def load_baselines(problem: EnvironmentConfig) -> dict[str, Baseline]:
     return {
         path.rpartition(".")[2]: import_callable(path, "environment.baselines") for path in problem.baselines
     }
-
-
-def mean_interval(*runs: EpisodeReturns) -> Interval:
-    """Return the mean return per agent with its bootstrap confidence interval.
-
-    Each of ``runs`` holds one policy's returns on the same episodes. With a single run, the bootstrap
-    resamples the episodes. With several runs, it keeps the episodes fixed, and resamples the runs' returns
-    within each episode.
-    """
-    scores = np.stack([run.per_agent for run in runs])  # (M, E)
-    rng = np.random.default_rng(_BOOTSTRAP_SEED)
-    return stratified_bootstrap_interval(scores if len(runs) > 1 else scores[0], rng, statistic=np.mean)

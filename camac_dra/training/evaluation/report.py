@@ -9,6 +9,7 @@ import numpy as np
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.reporting.page import Curves, Line, Page, PageSection
 from camac_dra.utils.schema import Config
@@ -44,7 +45,11 @@ def build_comparison_page(
     finding = replace(
         finding,
         cautions=[*caveats, *finding.cautions],
-        sections=[*finding.sections, *_learning_sections(scores), *appendix],
+        sections=[
+            *finding.sections,
+            *_learning_sections(scores, ScoreMetric.of(config.environment)),
+            *appendix,
+        ],
     )
     return replace(
         page,
@@ -54,7 +59,9 @@ def build_comparison_page(
     )
 
 
-def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSection]:
+def _learning_sections(
+    scores: Sequence[tuple[int, float]], metric: ScoreMetric | None
+) -> Iterator[PageSection]:
     """Yield a section with the learning curve, if there are at least two scores."""
     if len(scores) < 2:
         return
@@ -71,4 +78,7 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[PageSect
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
         text = f"Training ran for {episodes[-1]:,.0f} episodes, but the extra episodes barely helped."
     caption = "Validation score by number of training episodes."
+    if metric is not None:
+        caption = f"Validation {metric.key} by number of training episodes; {metric.direction}."
+        values = metric.sign * values
     yield PageSection(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))

@@ -28,6 +28,7 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
+from camac_dra.training.evaluation.score_metric import METRIC_SCORE
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
@@ -327,10 +328,13 @@ def earned(measures: Mapping[str, float]) -> float:
     """Return the metric by which benchmark runs are compared.
 
     On the allocation problem, the metric is ``efficiency``. In a third-party environment, the metric is
-    ``return_per_agent`` or, in a competitive game, the mean return against random play.
+    ``return_per_agent`` or, in a competitive game, the mean return against random play, unless
+    ``environment.score_metric`` names another. More is always better.
     """
     return next(
-        measures[name] for name in ("efficiency", "against_random", "return_per_agent") if name in measures
+        measures[name]
+        for name in (METRIC_SCORE, "efficiency", "against_random", "return_per_agent")
+        if name in measures
     )
 
 

@@ -19,6 +19,7 @@ from typing import Any, TextIO
 
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
+from rich.markup import escape
 from rich.progress import BarColumn, Progress, TaskID, TaskProgressColumn, TextColumn, TimeElapsedColumn
 from rich.table import Table
 from rich.text import Text
@@ -296,13 +297,17 @@ def make_result_table(
 
     Columns with a digit in their first row are treated as numeric and right-aligned.
     """
-    table = ResultTable(title=title, caption=caption, box=SIMPLE_HEAD, padding=(0, 1, 0, 0))
+    table = ResultTable(
+        title=title, caption=caption and escape(caption), box=SIMPLE_HEAD, padding=(0, 1, 0, 0)
+    )
     table.commands = commands
     table.title_justify = table.caption_justify = "left"
     for index, column in enumerate(zip(headings, *rows, strict=True)):
         is_numeric = index > 0 and any(map(str.isdigit, column[1]))
         width = max(map(len, column))
-        table.add_column(column[0], justify="right" if is_numeric else "left", no_wrap=True, min_width=width)
+        table.add_column(
+            escape(column[0]), justify="right" if is_numeric else "left", no_wrap=True, min_width=width
+        )
     for row in rows:
         table.add_row(*map(Text, row), style="bold" if row[0] == highlight else "")
     return table

@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serializer
 
 from camac_dra.utils.schema.base import DOTTED, CodePath, Section, setting
 from camac_dra.utils.schema.conditions import If
 
-FOREIGN_SETTINGS = ("factory", "factory_options", "baselines", "competitive")
+FOREIGN_SETTINGS = (
+    "factory",
+    "factory_options",
+    "baselines",
+    "competitive",
+    "metrics",
+    "score_metric",
+    "score_mode",
+)
 ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
+INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
 
 def _check_factory(name: str) -> str:
@@ -36,8 +45,8 @@ class ForeignProblem(Section):
         None,
         "Give a Gymnasium id, or the dotted path of a function that creates a PettingZoo, Gymnasium or VMAS "
         "environment, such as mpe2.simple_spread_v3.parallel_env. It is imported, so name only code that you "
-        "trust. The only other settings in this section that then apply are factory_options, baselines, "
-        "competitive and max_episode_length. If null, the built-in allocation problem is used.",
+        "trust. The only other settings in this section that then apply are max_episode_length and those "
+        "that need a factory. If null, the built-in allocation problem is used.",
     )
     factory_options: dict[str, Any] = setting(
         dict, "These keyword arguments are passed to the factory.", If.FACTORY
@@ -56,6 +65,23 @@ class ForeignProblem(Section):
         "game is competitive if its returns under random play sum to zero without all being zero.",
         If.FACTORY,
     )
+    metrics: dict[str, Literal["last", "sum", "mean"]] = setting(
+        dict,
+        "Report these keys of the environment's infos, each as its last value, sum or mean over an episode's "
+        "steps, for example {delay: last}. The results of several agents are averaged.",
+        If.FACTORY,
+    )
+    score_metric: str | None = setting(
+        None,
+        "Name the key of metrics that decides the best checkpoint, the verdict, and the ranking in "
+        "benchmarks and searches. If null, the return decides.",
+        If.FACTORY,
+    )
+    score_mode: Literal["min", "max"] | None = setting(
+        None,
+        "Say whether the lowest or the highest score_metric is best. It is required with score_metric.",
+        If.FACTORY,
+    )
 
     @model_serializer(mode="wrap")
     def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
@@ -66,7 +92,7 @@ class ForeignProblem(Section):
         """Yield (path, message) for each problem with the settings of a third-party environment.
 
         Each baseline policy must have a unique name. If ``factory`` is set, ``max_episode_length`` must be
-        set too.
+        set too. ``score_metric`` must be one of ``metrics``, and needs ``score_mode``.
         """
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
@@ -75,6 +101,18 @@ class ForeignProblem(Section):
                     f"baselines.{i}",
                     f"must have a unique function name, but {name!r} is already the name of another policy",
                 )
+        if self.score_metric is not None and self.score_metric not in self.metrics:
+            yield (
+                "score_metric",
+                f"must be a key of environment.metrics {list(self.metrics)}, got {self.score_metric!r}",
+            )
+        if self.score_metric is not None and self.score_mode is None:
+            yield (
+                "score_mode",
+                f"is required with score_metric. Set min if less {self.score_metric!r} is better, or max",
+            )
+        if self.score_metric is None and self.score_mode is not None:
+            yield "score_mode", "needs environment.score_metric. Without it, the highest return is best"
         if self.factory is not None and "max_episode_length" not in self.model_fields_set:
             yield (
                 "max_episode_length",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.training.evaluation.score_metric import METRIC_SCORE, with_metric_score
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.errors import ConfigurationError
 
@@ -35,14 +36,15 @@ class CompetitiveTask(ThirdPartyTask):
         *,
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
-        """Score a policy by its `competitive_metrics`."""
+        """Score a policy by its `competitive_metrics`, or by the ``score_metric`` against random play."""
         from camac_dra.training.evaluation.competition import competitive_metrics
 
         trained = self._trained(policy)
         metrics = self._play(trained, num_episodes, seed, isolated=isolated).means()
         metrics |= competitive_metrics(trained, champion, self.config.environment, num_episodes, seed)
         score = metrics.pop("score")
-        return metrics, score
+        metrics = with_metric_score(metrics, self.config.environment)
+        return metrics, metrics.get(METRIC_SCORE, score)
 
     def num_matchups(self) -> int:
         """Count the self-play of the policy and of the champion, and each side against both opponents."""
@@ -52,7 +54,7 @@ class CompetitiveTask(ThirdPartyTask):
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Show the return against random play instead of the training reward."""
-        if validation is not None and "against_random" in validation:
+        if validation is not None and "against_random" in validation and METRIC_SCORE not in validation:
             return f"return against random {validation['against_random']:.4g}"
         return super().describe_progress(None, validation)
 
@@ -80,5 +82,6 @@ class CompetitiveTask(ThirdPartyTask):
             self.config.environment, training.evaluation_episodes, training.evaluation_seed
         )
         for row in summary["rows"]:
-            row["measures"] |= side_metrics(results[row["name"]])
+            metrics = row["measures"] | side_metrics(results[row["name"]])
+            row["measures"] = with_metric_score(metrics, self.config.environment)
         return summary

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.validation import warn_once
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion
-    from camac_dra.training.evaluation.foreign import EpisodeReturns, ForeignComparison
+    from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
 
 
 class ThirdPartyTask(Task):
@@ -63,9 +64,18 @@ class ThirdPartyTask(Task):
         *,
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
-        """Score a policy by its mean return per agent."""
+        """Score a policy by ``environment.score_metric``, or else by its mean return per agent."""
         episodes = self._play(self._trained(policy), num_episodes, seed, isolated=isolated)
-        return episodes.means(), float(episodes.per_agent.mean())
+        metrics = with_metric_score(episodes.means(), self.config.environment)
+        return metrics, metrics.get(METRIC_SCORE, metrics["return_per_agent"])
+
+    def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
+        """Show the validation's ``environment.score_metric`` under its own name and sign."""
+        metric = ScoreMetric.of(self.config.environment)
+        if metric is None or validation is None:
+            return super().describe_progress(reward, validation)
+        remark = f"validation {metric.key} {metric.sign * validation['score']:.4g}"
+        return f"{super().describe_progress(reward, None)}  {remark}".lstrip()
 
     def describe(self) -> str:
         """Return the factory, and the id or scenario among its options."""
@@ -101,7 +111,11 @@ class ThirdPartyTask(Task):
         results = run_foreign_baselines(
             self.config.environment, training.evaluation_episodes, training.evaluation_seed
         )
-        return {"optimum": None, "rows": [{"name": row.name, "measures": row.means()} for row in results]}
+        rows = [
+            {"name": row.name, "measures": with_metric_score(row.means(), self.config.environment)}
+            for row in results
+        ]
+        return {"optimum": None, "rows": rows}
 
     def describe_baselines(self, heuristics: Sequence[str]) -> str:
         """Return the names of the baselines."""

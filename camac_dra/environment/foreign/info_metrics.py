@@ -1,0 +1,125 @@
+"""Collects the simulator's own metrics, which ``environment.metrics`` names, from its infos.
+
+Axes: B parallel environments, K metrics, N agents.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.foreign.values import describe_value, to_real_array
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.foreign import INFO
+
+COMMON = "__common__"  # RLlib's key for the infos that belong to no agent
+_SETTING = "environment.metrics"
+_MAX_LISTED_KEYS = 50
+
+
+class InfoMetrics:
+    """The metrics of the running episodes in B environments.
+
+    Each agent's values are reduced over the steps that report them, and the results are averaged over the
+    agents that have any. A common value, at the top of the infos or under `COMMON`, takes precedence.
+
+    Attributes:
+        keys: the K keys of the infos.
+        by_agent: (B, K, N), the results in each environment's last finished episode. They are NaN for an
+            agent without values, and a common result stands for every agent.
+    """
+
+    def __init__(self, reductions: Mapping[str, str], agents: Sequence[Hashable], num_envs: int) -> None:
+        """``reductions`` maps each key to ``last``, ``sum`` or ``mean``."""
+        self.keys = list(reductions)
+        self.by_agent = np.full((num_envs, len(reductions), len(agents)), np.nan)
+        self._reductions = list(reductions.values())
+        self._sources = [*agents, COMMON]
+        self._totals = np.zeros((num_envs, len(reductions), len(self._sources)))
+        self._counts = np.zeros(self._totals.shape, int)
+        self._seen: set[Hashable] = set()  # all keys so far, for the error that lists them
+
+    def begin(self, envs: int | slice) -> None:
+        """Start new episodes."""
+        self._totals[envs] = 0.0
+        self._counts[envs] = 0
+
+    def add(self, envs: int | slice, infos: Mapping[Hashable, Any]) -> None:
+        """Record the infos of a step. For a slice of the environments, each value is a batch.
+
+        Raises:
+            ConfigurationError: a value is not a number.
+        """
+        if not self.keys:
+            return
+        common = {key: value for key, value in infos.items() if not self._holds_infos(key, value)}
+        if isinstance(infos.get(COMMON), Mapping):
+            common.update(infos[COMMON])
+        for source, info in enumerate([*map(infos.get, self._sources[:-1]), common]):
+            if not isinstance(info, Mapping):
+                continue
+            self._seen.update(info)
+            for index, key in enumerate(self.keys):
+                if key in info:
+                    where = envs, index, source
+                    value = self._to_number(key, source, info[key], self._totals[where].shape)
+                    is_last = self._reductions[index] == "last"
+                    self._totals[where] = value if is_last else self._totals[where] + value
+                    self._counts[where] += 1
+
+    def finish(self, env_index: int) -> dict[str, float]:
+        """Return the metrics of an episode that has just ended, named ``info/KEY``.
+
+        Raises:
+            ConfigurationError: no step of the episode had one of the keys, or a result is not finite.
+        """
+        metrics = {}
+        for index, key in enumerate(self.keys):
+            counts = self._counts[env_index, index]
+            if not counts.any():
+                raise self._missing_error(key)
+            sources = np.flatnonzero(counts)[-1 if counts[-1] else 0 :]
+            values = self._totals[env_index, index, sources]
+            if self._reductions[index] == "mean":
+                values /= counts[sources]
+            for source in sources[~np.isfinite(values)]:
+                raise ConfigurationError(
+                    f"{_SETTING}: {self._describe(key, source)} must be a finite number, but its "
+                    f"{self._reductions[index]} value in an episode is infinite, NaN or None. Leave the key "
+                    "out in steps that have no value"
+                )
+            self.by_agent[env_index, index] = np.nan
+            self.by_agent[env_index, index, slice(None) if counts[-1] else sources] = values
+            metrics[INFO + key] = float(values.mean())
+        return metrics
+
+    def _holds_infos(self, key: Hashable, value: Any) -> bool:
+        return isinstance(value, Mapping) and key in self._sources
+
+    def _to_number(self, key: str, source: int, value: Any, shape: tuple[int, ...]) -> np.ndarray:
+        """Return ``value`` as an array of ``shape``. None becomes NaN, which a later value may replace."""
+        if hasattr(value, "detach"):  # a tensor, possibly on a GPU
+            value = value.detach().cpu()
+        array = np.full(shape, np.nan) if value is None else to_real_array(value)
+        if array is None or array.size != math.prod(shape):
+            raise ConfigurationError(
+                f"{_SETTING}: {self._describe(key, source)} must be one number"
+                f"{' per world' * len(shape)}, got {describe_value(value)}"
+            )
+        return array.reshape(shape)
+
+    def _describe(self, key: str, source: int) -> str:
+        name = self._sources[source]
+        return f"{key!r} in the infos" + ("" if name == COMMON else f" of {name!r}")
+
+    def _missing_error(self, key: str) -> ConfigurationError:
+        others = sorted(repr(other) for other in self._seen - {key})
+        listed = ", ".join(others[:_MAX_LISTED_KEYS]) + " and more" * (len(others) > _MAX_LISTED_KEYS)
+        return ConfigurationError(
+            f"{_SETTING}: no step of an episode had {key!r} in its infos. Every episode must report it, also "
+            "one that environment.max_episode_length cuts short. "
+            + (f"The infos have these keys: {listed}" if others else "The infos have no other keys")
+        )

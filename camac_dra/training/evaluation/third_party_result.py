@@ -1,0 +1,226 @@
+"""The results of policies in a third-party environment, as a table, a report and JSON.
+
+Axes: E episodes, N agents.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.foreign import group_of
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.models.acting import action_mode_notes
+from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
+from camac_dra.training.evaluation.score_metric import ScoreMetric
+from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict
+from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
+from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
+from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.foreign import INFO
+from camac_dra.utils.schema.model import MOST_LIKELY
+
+NOTES = "Returns are undiscounted and cover the agents that took part. The team return is their sum."
+NUMBERED = "(numbered)"  # the group of agents whose names are numbers
+_BOOTSTRAP_SEED = 0
+
+
+@dataclass(frozen=True)
+class EpisodeReturns:
+    """The per-agent returns, episode lengths and ``environment.metrics`` of one policy over E episodes."""
+
+    name: str
+    agent_ids: list[str]  # N
+    returns: np.ndarray  # (E, N) undiscounted, NaN if the agent neither acted nor was paid
+    steps: np.ndarray  # (E,)
+    agent_metrics: Mapping[str, np.ndarray] = field(default_factory=dict)  # (E, N), NaN without a value
+
+    @property
+    def metrics(self) -> dict[str, np.ndarray]:
+        """The simulator's metrics (E,) by key, averaged over the agents that report them."""
+        return {key: np.nanmean(values, axis=1) for key, values in self.agent_metrics.items()}
+
+    @property
+    def per_agent(self) -> np.ndarray:
+        """The return of each of the E episodes, averaged over the agents that took part in it."""
+        return np.nanmean(self.returns, axis=1)
+
+    @property
+    def reward(self) -> np.ndarray:
+        """The sum of the agents' returns in each episode, (E,)."""
+        return np.nansum(self.returns, axis=1)
+
+    def by_kind(self) -> dict[str, float]:
+        """Return the mean return of each agent group.
+
+        Groups come from agent names: for example, ``adversary_0`` belongs to the group ``adversary``.
+        """
+        import pandas as pd  # slow to load, and training does not need it
+
+        returns = pd.DataFrame(self.returns, columns=list(map(group_label, self.agent_ids)))
+        means = returns.melt().groupby("variable", sort=False)["value"].mean()
+        return {str(kind): float(mean) for kind, mean in means.items()}
+
+    def means(self) -> dict[str, float]:
+        """Return summary statistics over the episodes.
+
+        ``avg_reward`` and ``std_reward`` describe the team's return. ``return_per_agent`` is the mean return
+        of an agent, and ``steps`` is the mean episode length. The simulator's metrics are named ``info/KEY``.
+        """
+        return {
+            "avg_reward": float(self.reward.mean()),
+            "std_reward": float(self.reward.std()),
+            "return_per_agent": float(self.per_agent.mean()),
+            "steps": float(self.steps.mean()),
+            **metric_means(self.metrics),
+        }
+
+
+@dataclass(frozen=True)
+class ForeignComparison(ComparisonResult):
+    """Results in a third-party environment: the trained policy, the baselines, the untrained policy."""
+
+    rows: list[EpisodeReturns]
+    num_episodes: int
+    seed: int
+    action_mode: str = MOST_LIKELY  # of the trained policy
+    score_metric: ScoreMetric | None = None  # decides in place of the return
+
+    @cached_property
+    def verdict(self) -> Verdict:
+        """The verdict against the baseline with the highest mean score, and the untrained agents."""
+        (subject, scores), *others = self.scores()
+        verdicts = {name: Verdict.of(subject, name, scores - theirs) for name, theirs in others}
+        control = verdicts.pop(UNTRAINED, None)
+        verdict = min(verdicts.values(), key=lambda verdict: verdict.lead).controlled_by(control)
+        return replace(verdict, unit=f"in {self.score_metric.key}") if self.score_metric else verdict
+
+    def scores(self) -> list[tuple[str, np.ndarray]]:
+        """Return each policy's name and its scores (E,), where more is better; the trained policy first."""
+        sign = self.score_metric.sign if self.score_metric else 1.0
+        return [(name, sign * values) for name, values in self.deciding_values()]
+
+    def deciding_values(self) -> list[tuple[str, np.ndarray]]:
+        """Return each policy's name and its ``score_metric`` or else its return per agent, (E,)."""
+        metric = self.score_metric
+        return [(row.name, row.metrics[metric.key] if metric else row.per_agent) for row in self.rows]
+
+    def evaluation(self) -> dict[str, Any]:
+        """Return the ``evaluation`` section of ``metrics.json``."""
+        trained = self.rows[0]
+        return {**trained.means(), "success_rate": None, "episodes": self.num_episodes, "seed": self.seed}
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the comparison as JSON-serialisable values."""
+        import pandas as pd
+
+        return {
+            "num_episodes": self.num_episodes,
+            "seed": self.seed,
+            "action_mode": self.action_mode,
+            "score_metric": self.score_metric and self.score_metric.key,
+            "score_mode": self.score_metric and self.score_metric.mode,
+            "verdict": self.verdict.to_dict(),
+            "rows": [
+                {
+                    "name": row.name,
+                    "return_per_agent": vars(mean_interval(row.per_agent)),
+                    "by_agent": pd.DataFrame(row.returns, columns=row.agent_ids).mean().to_dict(),
+                    "reward": float(row.reward.mean()),
+                    "steps": float(row.steps.mean()),
+                    "metrics": metric_intervals(row.metrics),
+                }
+                for row in self.rows
+            ],
+        }
+
+    def notes(self) -> str:
+        """Return the explanation of the table's figures."""
+        return NOTES
+
+    def caption(self) -> str:
+        """Return the text under the table."""
+        metric = self.score_metric
+        deciding = [f"The verdict follows {metric.key}, where {metric.direction}."] if metric else []
+        return "\n".join([self.verdict.text(), *deciding, self.notes(), *action_mode_notes(self.action_mode)])
+
+    def metric_headings(self) -> list[str]:
+        """Return the headings of the columns for the simulator's metrics."""
+        return [f"{key} [95 %]" for key in self.rows[0].agent_metrics]
+
+    def cells(self) -> tuple[list[str], list[list[str]]]:
+        """Return the column headings and one row of cells per policy."""
+        kinds = [row.by_kind() for row in self.rows]
+        shown = list(kinds[0]) if len(kinds[0]) > 1 else []
+        rows = [
+            [
+                row.name,
+                *(str(mean_interval(values)) for values in [*row.metrics.values(), row.per_agent]),
+                *("–" if np.isnan(means[kind]) else f"{means[kind]:.2f}" for kind in shown),
+                f"{row.reward.mean():.2f}",
+                f"{row.steps.mean():.1f}",
+            ]
+            for row, means in zip(self.rows, kinds, strict=True)
+        ]
+        return ["policy", *self.metric_headings(), "return per agent [95 %]", *shown, "team", "steps"], rows
+
+    def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
+        """Rank the policies by the ``score_metric``, or else by their return per agent."""
+        trained = self.rows[0].name
+        intervals = (mean_interval(values) for _, values in self.deciding_values())
+        dots = [
+            make_dot_entry(interval.estimate, (interval.low, interval.high), is_main_series=index == 0)
+            for index, interval in enumerate(intervals)
+        ]
+        deciding = self.score_metric.key if self.score_metric else "Return"
+        table = PageTable(f"{deciding} per test episode", *self.cells(), trained, dots=dots)
+        finding = Finding(
+            f"{title}: {self.num_episodes} test episodes, from the evaluation seed",
+            *self.headline(),
+            [SINGLE_RUN_NOTE],
+            sections=[PageSection("Results by policy", self.caption().splitlines(), table=table)],
+        )
+        return Page([finding])
+
+    def headline(self) -> tuple[list[str], str]:
+        """Return the lines of the report's headline, and the sentence below them."""
+        verdict = self.verdict
+        (_, values), *others = self.deciding_values()
+        trained = f"{values.mean():.4g}"
+        best = f"{dict(others)[verdict.baseline].mean():.4g}"
+        if metric := self.score_metric:
+            answer = f"Trained agents' {metric.key} is {trained}."
+            relation = {"win": "reaches", "tie": "ties with", "loss": "does better:"}[verdict.outcome]
+            lead = f"The trained agents' mean {metric.key} ({metric.direction}) is {trained}"
+        else:
+            answer = f"Trained agents earn {trained}."
+            relation = {"win": "earns", "tie": "ties with", "loss": "earns more:"}[verdict.outcome]
+            lead = f"The trained agents earn {trained} each per episode"
+        rival = (
+            UNTRAINED_HEADLINE if verdict.beaten else f"The {verdict.baseline} baseline {relation} {best}."
+        )
+        return [answer, rival], f"{lead}, against {best} for {verdict.baseline}."
+
+
+def group_label(agent_id: str) -> str:
+    """Return the name under which results show an agent's group."""
+    return group_of(agent_id) or NUMBERED
+
+
+def mean_interval(values: np.ndarray) -> Interval:
+    """Return the mean of one value per episode (E,), with its bootstrap confidence interval."""
+    return stratified_bootstrap_interval(values, np.random.default_rng(_BOOTSTRAP_SEED), statistic=np.mean)
+
+
+def metric_means(metrics: Mapping[str, np.ndarray]) -> dict[str, float]:
+    """Return the mean of each of the simulator's metrics (E,), named ``info/KEY``."""
+    return {INFO + key: float(values.mean()) for key, values in metrics.items()}
+
+
+def metric_intervals(metrics: Mapping[str, np.ndarray]) -> dict[str, dict[str, float]]:
+    """Return the `mean_interval` of each of the simulator's metrics (E,), as JSON-serialisable values."""
+    return {key: vars(mean_interval(values)) for key, values in metrics.items()}
