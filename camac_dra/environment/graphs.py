@@ -53,8 +53,12 @@ def _check_num_edges(edges: float) -> None:
         )
 
 
-def read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str, float]]:
+def read_graphml(
+    file: str | None, agents: list[str], by_index: bool = True
+) -> Iterator[tuple[str, str, float]]:
     """Yield the edges (a, b, weight) of a GraphML file, ignoring their direction.
+
+    Numbered nodes are the agents with those indices or, without ``by_index``, with those names.
 
     Raises:
         TopologyError: the file is unreadable or not GraphML, or its nodes do not match ``agents``.
@@ -65,7 +69,7 @@ def read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str
         graph = nx.read_graphml(Path(local_copy(file)))
     except (OSError, ParseError, nx.NetworkXError, KeyError, ValueError) as error:
         raise TopologyError(f"topology_options.file {file!r} cannot be read as GraphML: {error}") from error
-    numbered = {str(index): name for index, name in enumerate(agents)}
+    numbered = {str(index): name for index, name in enumerate(agents)} if by_index else {}
     names = {}
     for node, attributes in graph.nodes(data=True):
         name = str(attributes.get("label", attributes.get("name", node)))
@@ -73,10 +77,11 @@ def read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str
     if sorted(names.values()) != sorted(agents):
         unknown = next((name for name in names.values() if name not in agents), "")
         problem = f"the unknown node {unknown!r}" if unknown else f"{len(names)} nodes"
+        numbering = f", or number them from 0 to {len(agents) - 1}" * by_index
         raise TopologyError(
             f"topology_options.file {file!r} has {problem}. It needs one node for each of the {len(agents)}"
-            f" agents. Name the nodes after the agents (such as {agents[0]!r}), or number them from 0 to "
-            f"{len(agents) - 1}." + did_you_mean(unknown, agents)
+            f" agents. Name the nodes after the agents (such as {agents[0]!r}){numbering}."
+            + did_you_mean(unknown, agents)
         )
     for a, b, attributes in graph.edges(data=True):
         yield names[a], names[b], attributes.get("weight", 1.0)

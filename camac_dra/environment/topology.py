@@ -85,7 +85,14 @@ class Topology:
         return graph
 
     @classmethod
-    def generate(cls, kind: str, agents: Sequence[str], options: TopologyOptions | None = None) -> Topology:
+    def generate(
+        cls,
+        kind: str,
+        agents: Sequence[str],
+        options: TopologyOptions | None = None,
+        *,
+        by_index: bool = True,
+    ) -> Topology:
         """Generate a topology of a built-in kind; the same arguments give the same graph.
 
         The kinds are:
@@ -100,8 +107,10 @@ class Topology:
           by 10 % at a time until the graph is connected.
         - `graphml`: read from a file whose nodes are the agents' names (as the ID, `label` or `name`) or the
           numbers 0 to N - 1.
+        - `edges`: no edges of its own.
 
-        Any `edges` in the options are then added with `add_edge`.
+        Any `edges` in the options are then added with `add_edge`. Numbers in them and in a file are the
+        agents' indices or, without `by_index`, their names.
 
         Raises:
             TopologyError: the kind is unknown, there are too many edges, or the file does not match the
@@ -112,15 +121,17 @@ class Topology:
         if kind == "fully_connected":
             topology = cls(agents)
             topology._graph = None
+        elif kind == "edges":
+            topology = cls(agents)
         else:
             from camac_dra.environment.graphs import generate_graph, read_graphml
 
             if kind == "graphml":
-                topology = cls(agents, read_graphml(options.file, list(agents)))
+                topology = cls(agents, read_graphml(options.file, list(agents), by_index))
             else:
                 topology = cls(agents)
                 topology._graph = generate_graph(kind, len(agents), options)
-        named: dict[int | str, str] = dict(enumerate(agents))
+        named: dict[int | str, str] = dict(enumerate(agents)) if by_index else {}
         for edge in options.edges:
             a, b = (named.get(agent, str(agent)) for agent in edge.agents)
             topology.add_edge(a, b, edge.weight)

@@ -203,6 +203,7 @@ class JointPolicy:
         masks: np.ndarray | None = None,
         *,
         action_mode: str | None = None,
+        present: np.ndarray | None = None,
     ) -> np.ndarray:
         """Return the actions (B, n, *action_shape) of n agents, scaled to the action bounds.
 
@@ -211,6 +212,8 @@ class JointPolicy:
             agents: (n,) distinct agent indices. Defaults to all N agents in order.
             masks: (B, n, O), False for invalid actions. By default all actions are valid.
             action_mode: overrides the policy's action mode for this call.
+            present: (B, N), False for the agents of a third-party environment whose neighbours do not hear
+                them. A policy that reads neighbours there needs the observations of all agents.
 
         Raises:
             ModelError: an action distribution contains NaN, or the number of agents is wrong.
@@ -227,7 +230,7 @@ class JointPolicy:
                     f"observations must have the shape (environments, {count} agents, ...), got "
                     f"{np.shape(observations)}. For some of the agents, pass their indices as agents"
                 )
-            observations = self.team.network_inputs(np.asarray(observations), indices)
+            observations = self.team.network_inputs(np.asarray(observations), indices, present)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
 
@@ -364,6 +367,7 @@ class JointPolicy:
         action_mask: np.ndarray | None = None,
         *,
         action_mode: str | None = None,
+        neighbours: Mapping[Any, Any] | None = None,
     ) -> Any:
         """Return one agent's action for one observation. A discrete action is returned as an int.
 
@@ -376,15 +380,19 @@ class JointPolicy:
                 was trained without agent ids.
             action_mask: False for invalid actions, in the format that environments use in infos.
             action_mode: overrides the policy's action mode for this call.
+            neighbours: the observations of the agents that act in this step, by id, for a policy that reads
+                neighbours in a third-party environment. Only the agent's neighbours among them are read.
 
         Raises:
-            ModelError: the observation has the wrong shape or is not finite, or ``agent_id`` is unknown or
-                missing when required.
+            ModelError: the observation has the wrong shape or is not finite, ``agent_id`` is unknown, or it
+                or ``neighbours`` is missing when required.
             ActionError: the mask allows no action or does not match the action space.
         """
         index = 0 if self.team is None else self._agent_index(self.team, agent_id)
         spaces = self._spaces_for(agent_id)
         row, mask = self._to_network_input(observation, agent_id, index, spaces)
+        if self.team is not None and self.team.neighbours is not None:
+            row = self._with_neighbours(self.team, index, row, neighbours)
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
         elif spaces is not None and spaces.masked and not isinstance(observation, Mapping):
@@ -397,6 +405,25 @@ class JointPolicy:
         if spaces is not None:
             return spaces.own_action(index, action)
         return int(action) if action.ndim == 0 else action
+
+    def _with_neighbours(
+        self, team: PolicyMapping, index: int, row: np.ndarray, others: Mapping[Any, Any] | None
+    ) -> np.ndarray:
+        """Return the ``graph`` rows of an agent, given its converted observation and the others' own."""
+        if not isinstance(others, Mapping):
+            raise ModelError(
+                "the policy reads the observations of an agent's neighbours. Pass them by agent id, as in "
+                "act(observations[agent], agent, neighbours=observations)"
+            )
+        assert team.neighbours is not None
+        rows = np.zeros((1, len(team.agent_ids), row.size), np.float32)
+        present = np.zeros(rows.shape[:2], bool)
+        rows[0, index] = row.ravel()
+        for agent, observation in others.items():
+            if (other := self._agent_index(team, agent)) in team.neighbours[index]:
+                rows[0, other] = self._to_network_input(observation, agent, other, team.own_spaces)[0].ravel()
+                present[0, other] = True
+        return team.network_inputs(rows, present=present)[0, index]
 
     def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
         """Return the agents' own spaces, or None if they are not stored or would need an ``agent_id``."""
@@ -473,7 +500,9 @@ class JointPolicy:
         agent_names = team.agent_ids
         if agent_id is not None and str(agent_id) in agent_names:
             return agent_names.index(str(agent_id))
-        is_unambiguous = len(agent_names) == 1 or not (self.actors[0].memory_size or team.num_ids)
+        is_unambiguous = len(agent_names) == 1 or not (
+            self.actors[0].memory_size or team.num_ids or team.neighbours
+        )
         if agent_id is None and len(self.actors) == 1 and is_unambiguous:
             return 0
         hint = did_you_mean(str(agent_id), agent_names)
@@ -492,7 +521,10 @@ class JointPolicy:
 
     def actions_in(self, env: Any) -> np.ndarray:
         """Return actions for the environment's latest observations, respecting its action masks."""
-        actions = self.actions(env.observations, masks=getattr(env, "action_masks", None))
+        masks = getattr(env, "action_masks", None)
+        if self.team is not None and self.team.neighbours is not None:
+            return self.actions(env.observations, masks=masks, present=env.present)
+        actions = self.actions(env.observations, masks=masks)
         if self.memory is not None:
             self.forget(self.to_forget(env.present))
         return actions

@@ -16,6 +16,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign.neighbours import neighbour_table
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
@@ -127,6 +128,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     - It may list the same agents in another order, unless ``observation_type`` is ``full``. Each agent keeps
       its policy.
     - It may have a different number of neighbours if the network takes one input row per neighbour.
+    - A third-party environment may have another topology, under the same condition.
     - It may have different resources if ``observation_type`` is ``field``.
     - It may have a different number of actions if the network is a `ChoiceNetwork`.
 
@@ -143,7 +145,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     new_team = PolicyMapping.of(env)
     differing = policy.team.differences(new_team)
     if not differing:
-        return policy
+        return _with_topology(policy, problem, path)
     obstacle = None
     may_differ = {"agents", "observations"}
     if policy.config.environment.observation_type == "field":
@@ -167,6 +169,28 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
         f"{path}: belongs to another environment: {'; '.join(differing.values())}"
         + ("" if obstacle is None else f". To transfer a policy to other agents, {obstacle}")
     )
+
+
+def _with_topology(policy: JointPolicy, problem: EnvironmentConfig, path: StrPath) -> JointPolicy:
+    """Return ``policy`` with the neighbours that ``problem`` gives a third-party environment's agents."""
+    team = policy.team
+    assert team is not None
+    assert policy.config is not None
+    if team.neighbours is None or not problem.observes_neighbours:
+        return policy
+    neighbours = neighbour_table(problem, team.agent_ids)
+    if neighbours == team.neighbours:
+        return policy
+    shape = (1 + len(neighbours[0]), team.observation_shape[1])
+    network = getattr(policy.actors[0].torso, "model", None)
+    if shape != team.observation_shape and not isinstance(network, EntityModel):
+        raise CheckpointError(
+            f"{path}: was trained with up to {len(team.neighbours[0])} neighbours, but this topology has "
+            f"{len(neighbours[0])}. Only an EntityModel accepts another number"
+        )
+    weights = dict(zip(team.policies, (actor.inference_weights() for actor in policy.actors), strict=True))
+    team = replace(team, neighbours=neighbours, observation_shape=shape)
+    return joint_policy(policy.config, team, weights, policy.action_mode)
 
 
 def _transfer_obstacle(

@@ -11,6 +11,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ThirdPartyEnvironment
+from camac_dra.environment.foreign.neighbours import Neighbours, graph_rows
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
 from camac_dra.migrations.names import keep_old_names
@@ -40,6 +41,7 @@ class PolicyMapping:
     num_ids: int = 0  # length of the one-hot agent id that ends each observation
     picture: Picture | None = None  # read by a convolutional network
     state_size: int = 0  # length of the environment's global state, if the learner uses it
+    neighbours: Neighbours | None = None  # (N, M) padded with -1; their observations are rows of the input
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
@@ -69,7 +71,8 @@ class PolicyMapping:
         additions: dict[str, Any] = {}
         if isinstance(env, TrainingView):
             additions = {"num_ids": env.num_ids, "picture": env.picture, "state_size": env.state_size}
-            if env.num_ids or env.picture is not None:
+            additions["neighbours"] = env.neighbours
+            if env.num_ids or env.picture is not None or env.neighbours is not None:
                 additions["unflattened_shape"] = env.env.single_observation_space.shape
         third_party = isinstance(env, ThirdPartyEnvironment | TrainingView)
         return cls(
@@ -89,21 +92,35 @@ class PolicyMapping:
         """The shape of one agent's observation as the environment returns it, without an agent id."""
         return self.unflattened_shape or self.observation_shape
 
-    def network_inputs(self, observations: np.ndarray, agents: np.ndarray | None = None) -> np.ndarray:
+    def network_inputs(
+        self, observations: np.ndarray, agents: np.ndarray | None = None, present: np.ndarray | None = None
+    ) -> np.ndarray:
         """Convert the observations (B, n, ...) of ``agents``, by default all, to the networks' inputs.
 
-        Pictures are scaled down and ids appended, unless that is already done. Bytes stay uint8.
+        Pictures are scaled down and ids appended, unless that is already done. Bytes stay uint8. With
+        `neighbours`, the result has ``graph`` rows, in which those not ``present`` (B, N) are masked.
 
         Raises:
-            ModelError: observations that need converting have another shape than the environment's.
+            ModelError: observations that need converting have another shape than the environment's, or
+                neighbours are needed and the observations are not those of all agents.
         """
         if self.picture is None or observations.dtype != np.uint8:
             observations = observations.astype(np.float32, copy=False)
-        if self.unflattened_shape is not None and observations.shape[2:] != self.observation_shape:
-            count = len(self.agent_ids if agents is None else agents)
-            _check_batch_shape(observations, count, self.unflattened_shape)
-            return flat_inputs(observations, self.picture, self.num_ids, agents)
-        return observations
+        if self.unflattened_shape is None or observations.shape[2:] == self.observation_shape:
+            return observations
+        count = len(self.agent_ids if agents is None else agents)
+        _check_batch_shape(observations, count, self.unflattened_shape)
+        flat = flat_inputs(observations, self.picture, self.num_ids, agents)
+        if self.neighbours is None:
+            return flat
+        if agents is not None and not np.array_equal(agents, np.arange(len(self.agent_ids))):
+            raise ModelError(
+                "the policy reads neighbours, so it needs the observations of all agents, in order. Mark "
+                "those that are missing with present"
+            )
+        if present is not None and np.shape(present) != flat.shape[:2]:
+            raise ModelError(f"present must have the shape {flat.shape[:2]}, got {np.shape(present)}")
+        return graph_rows(flat, self.neighbours, None if present is None else np.asarray(present, bool))
 
     @property
     def resets_absent_agents(self) -> bool:
@@ -172,6 +189,7 @@ class PolicyMapping:
             "num_ids": self.num_ids,
             "picture": self.picture and asdict(self.picture),
             "state_size": self.state_size,
+            **({} if self.neighbours is None else {"neighbours": [list(row) for row in self.neighbours]}),
         }
 
     @classmethod
@@ -183,6 +201,7 @@ class PolicyMapping:
         own_spaces = description.get("own_spaces")
         unflattened_shape = description.get("unflattened_shape")
         picture = description.get("picture")
+        neighbours = description.get("neighbours")
         return cls(
             agent_ids,
             policies,
@@ -196,6 +215,7 @@ class PolicyMapping:
             int(description.get("num_ids", 0)),
             None if picture is None else Picture(**picture),
             int(description.get("state_size", 0)),
+            None if neighbours is None else tuple(tuple(map(int, row)) for row in neighbours),
         )
 
 

@@ -75,9 +75,9 @@ def test_allocation_settings_are_ignored_when_an_environment_factory_is_set(
     assert all("has no effect with environment.factory 'package.module.make'" in m for m in caplog.messages)
 
 
-def test_graph_model_is_rejected_when_an_environment_factory_is_set() -> None:
+def test_trading_model_is_rejected_when_an_environment_factory_is_set() -> None:
     with pytest.raises(ConfigurationError, match=r"model\.type: .* a model that accepts flat observations"):
-        foreign(model={"type": "gnn"})
+        foreign(model={"type": "market"})
 
 
 def test_factory_requires_max_episode_length() -> None:

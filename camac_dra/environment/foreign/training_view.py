@@ -1,4 +1,4 @@
-"""The view of a third-party environment that learners get: with agent ids, team rewards and small pictures.
+"""The view of a third-party environment that learners get: ids, neighbours, team rewards, small pictures.
 
 Axes: B parallel environments, N agents.
 """
@@ -12,6 +12,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
+from camac_dra.environment.foreign.neighbours import Neighbours, graph_rows
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_api import StepResult
 
@@ -19,24 +20,32 @@ from camac_dra.environment.vector_api import StepResult
 class TrainingView:
     """Wraps a third-party environment for training. Evaluation uses the environment itself.
 
-    With ids or a picture, observations are flat. They are float32, unless they hold a picture of bytes. Other
-    attributes are those of the wrapped environment.
+    With ids or a picture, observations are flat, and with neighbours they are `graph_rows` of flat ones. They
+    are float32, unless they hold a picture of bytes. Other attributes are those of the wrapped environment.
 
     Attributes:
         env: the wrapped environment.
         num_ids: the length of the one-hot agent id at the end of each observation; N or 0.
         team_reward: whether every agent, even an absent one, receives the sum of all rewards.
         picture: the layout of the picture that a convolutional network will read, if any.
+        neighbours: the agents whose observations each agent receives too, if any.
     """
 
     def __init__(
-        self, env: ThirdPartyEnvironment, *, agent_ids: bool, team_reward: bool, picture: Picture | None
+        self,
+        env: ThirdPartyEnvironment,
+        *,
+        agent_ids: bool,
+        team_reward: bool,
+        picture: Picture | None,
+        neighbours: Neighbours | None = None,
     ) -> None:
         self.env = env
         self.num_ids = len(env.agent_ids) if agent_ids else 0
         self.picture = picture
         self.team_reward = team_reward
-        self._flat = agent_ids or picture is not None
+        self.neighbours = neighbours
+        self._flat = agent_ids or picture is not None or neighbours is not None
         space = env.single_observation_space
         self._dtype = np.uint8 if picture is not None and space.dtype == np.uint8 else np.float32
         low = space.low.astype(self._dtype)
@@ -45,6 +54,11 @@ class TrainingView:
             low, high = flat_inputs(np.array([[low, high]]), picture, 0)[0]
             low = np.pad(low, (0, self.num_ids))
             high = np.pad(high, (0, self.num_ids), constant_values=1)
+        if neighbours is not None:
+            self.shows_rows = True
+            rows = (1 + len(neighbours[0]), 1)
+            low = np.tile(np.pad(low.clip(max=0), (0, 1)), rows)  # empty rows are zero
+            high = np.tile(np.pad(high.clip(min=0), (0, 1), constant_values=1), rows)
         self.single_observation_space = spaces.Box(low, high, dtype=self._dtype)
 
     def __getattr__(self, name: str) -> Any:
@@ -55,25 +69,28 @@ class TrainingView:
     @property
     def observations(self) -> np.ndarray:
         """The current observations (B, N, ...), as the networks receive them."""
-        return self._convert(self.env.observations)
+        return self._convert(self.env.observations, self.env.present)
 
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Reset all environments and return `observations`."""
-        return self._convert(self.env.reset(seed))
+        return self._convert(self.env.reset(seed), self.env.present)
 
     def step(self, actions: np.ndarray) -> StepResult:
         """Step all environments. The episode metrics keep the environment's own rewards."""
         result = self.env.step(actions)
-        result.observations = self._convert(result.observations)
+        result.observations = self._convert(result.observations, result.present)
         if result.final_observations is not None:
-            result.final_observations = self._convert(result.final_observations)
+            remaining = (result.active & ~result.terminated)[result.done]  # had the episodes gone on
+            result.final_observations = self._convert(result.final_observations, remaining)
         if self.team_reward:
             result.rewards = result.rewards.sum(1, keepdims=True).repeat(len(self.env.agent_ids), axis=1)
         return result
 
-    def _convert(self, observations: np.ndarray) -> np.ndarray:
+    def _convert(self, observations: np.ndarray, present: np.ndarray) -> np.ndarray:
         observations = observations.astype(self._dtype, copy=False)
-        return flat_inputs(observations, self.picture, self.num_ids) if self._flat else observations
+        if self._flat:
+            observations = flat_inputs(observations, self.picture, self.num_ids)
+        return observations if self.neighbours is None else graph_rows(observations, self.neighbours, present)
 
 
 def flat_inputs(

@@ -81,12 +81,17 @@ def _observation_size(problem: EnvironmentConfig, own: int) -> int:
     if (bound := observer_spec(problem.observation_type).max_size_per_resource) is not None:
         return bound * problem.num_resources
     if problem.observation_type == "graph":
-        dense = problem.topology in ("fully_connected", "star", "random")
-        neighbours = min(problem.num_agents if dense else 8, problem.max_neighbors or problem.num_agents)
-        return (1 + neighbours) * (own + 1)
+        return graph_size(problem, problem.num_agents, own)
     full = problem.observation_type == "full"
     needed = own * (1 + problem.num_agents) if full else own + 3 * problem.num_resources
     return max(needed, problem.observation_size)
+
+
+def graph_size(problem: EnvironmentConfig, agents: int, own: int) -> int:
+    """Estimate the length of a flattened ``graph`` observation, if an agent has ``own`` features."""
+    dense = problem.topology in ("fully_connected", "star", "random")
+    neighbours = min(agents if dense else 8, problem.max_neighbors or agents)
+    return (1 + neighbours) * (own + 1)
 
 
 def _measure(problem: EnvironmentConfig) -> ProblemSizes:

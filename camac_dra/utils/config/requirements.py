@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass, replace
 from itertools import pairwise
 
-from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes, sizes_of
+from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes, graph_size, sizes_of
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import MAX_RETAINED_BYTES, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.schema import TWO_NAMES, Config
@@ -235,13 +235,16 @@ def estimate_training(
 
 
 def _input_sizes(config: Config) -> ProblemSizes:
-    """Return a problem's sizes as the networks see them: with agent ids, and with pictures scaled down."""
+    """Return a problem's sizes as the networks see them: with ids, neighbours and smaller pictures."""
     sizes = sizes_of(config.environment)
     if config.reads_pictures and sizes.picture:
         sizes = replace(sizes, observation=sizes.picture, own=sizes.picture)
     else:
         sizes = replace(sizes, picture=0, value_bytes=4)
     training = config.training
+    if config.environment.observes_neighbours:
+        own = sizes.own + sizes.agents * (training.agent_ids is not False)
+        return replace(sizes, observation=graph_size(config.environment, sizes.agents, own), row=own, own=own)
     if config.environment.factory is None or training.agent_ids is False or training.policies == "per_agent":
         return sizes
     return replace(sizes, observation=sizes.observation + sizes.agents, own=sizes.own + sizes.agents)
@@ -300,7 +303,9 @@ def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
     problem = sizes_of(config.environment)
     if config.environment.factory is None:
         return estimate_episode(config, num_envs, problem)
-    if not config.reads_pictures:
+    if config.environment.observes_neighbours:
+        problem = _input_sizes(config)
+    elif not config.reads_pictures:
         problem = replace(problem, value_bytes=4)
     return ResourceEstimate(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
 

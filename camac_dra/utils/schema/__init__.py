@@ -30,7 +30,7 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
-from camac_dra.utils.schema.foreign import ALL_FOREIGN
+from camac_dra.utils.schema.foreign import ALL_FOREIGN, NEIGHBOUR_SETTINGS
 from camac_dra.utils.schema.model import (
     ENTITY_MODELS,
     KNOWN_MODELS,
@@ -160,11 +160,12 @@ class Config(Section):
             ignored |= self._clear_agreement()
         elif "evaluation_interval" not in self.training.model_fields_set:
             self._set("training.evaluation_interval", "auto")
-        for path, needed in self._required_values().items() if built_in else ():
+        for path, needed in self._required_values().items():
             if self.value_at(path) != needed and not self._is_default(path):
                 by_algorithm = path in spec_for(self.learns).required
                 ignored[path] = self.without_effect(path, "learns" if by_algorithm else "model.type")
             self._set(path, needed)
+        ignored |= {} if built_in else self._settle_neighbours()
         if built_in and self.coordination.protocol != "none":
             self._factor_dqn_by_resource()
         for condition in If:
@@ -174,6 +175,30 @@ class Config(Section):
         if built_in:
             self._apply_protocol_defaults()
         return {path: reason for path, reason in ignored.items() if path not in derived}
+
+    def _settle_neighbours(self) -> dict[str, str]:
+        """Reset a third-party environment's topology unless the network reads it, and return the reasons.
+
+        As in the allocation problem, a user's network reads it if ``observation_type`` is ``graph``.
+
+        Raises:
+            ContradictionError: the neighbours' observations are to be delayed or lost.
+        """
+        custom = "." in self.model.type
+        if self.environment.observes_neighbours and (custom or self.model.type in ENTITY_MODELS):
+            faults = ("environment.message_delay", "environment.message_loss")
+            rule = "must be 0 with environment.factory, whose agents hear their neighbours in the same step"
+            if problems := [(path, rule) for path in faults if not self._is_default(path)]:
+                raise ContradictionError(problems)
+            return {}
+        remedy = "environment.observation_type graph" if custom else "attention, gnn or communication"
+        ignored = {}
+        for path in (f"environment.{name}" for name in NEIGHBOUR_SETTINGS):
+            if not self._is_default(path):
+                reason = self.without_effect(path, "environment.factory")
+                ignored[path] = f"{reason} and model.type {self.model.type!r}. Neighbours need {remedy}"
+                self._set(path, self.default_at(path))
+        return ignored
 
     def _unused(self, condition: If) -> dict[str, str]:
         """Return the reason, by path, for each changed setting that needs ``condition`` while it fails."""
@@ -216,6 +241,8 @@ class Config(Section):
     def _required_values(self) -> Mapping[str, Any]:
         """Return the setting values that the chosen ``model.type`` requires, keyed by dotted path."""
         needed = required_settings(self.model.type)
+        if self.environment.factory is not None:
+            return needed if self.model.type in ENTITY_MODELS else {}
         if self.training.trainer == "rllib":
             needed = {**needed, **spec_for(self.learns).required}
         if self.model.type == "market":
@@ -227,7 +254,7 @@ class Config(Section):
 
     def unmet_requirements(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each setting that conflicts with a replaced ``model.type``."""
-        for path, needed in self._required_values().items() if self.environment.factory is None else ():
+        for path, needed in self._required_values().items():
             if self.value_at(path) != needed:
                 yield path, f"must be {shown(needed)}, got {shown(self.value_at(path))}"
         yield from self.contradictions()
@@ -392,12 +419,11 @@ class Config(Section):
         model = self.model
         training = self.training
         spec = spec_for(model.type)
-        if environment.factory is not None and (model.type in ENTITY_MODELS or spec.trades):
-            why = "needs graph observations" if model.type in ENTITY_MODELS else "trades resources"
+        if environment.factory is not None and spec.trades:
             yield (
                 "model.type",
-                f"{model.type!r} {why}, so it cannot be used with environment.factory. Choose a model that "
-                "accepts flat observations, such as actor_critic",
+                f"{model.type!r} trades resources, so it cannot be used with environment.factory. Choose a "
+                "model that accepts flat observations, such as actor_critic",
             )
         yield from self._bidding_contradictions()
         if model.type == "communication" and training.policies != "shared":
@@ -432,7 +458,11 @@ _DEPENDENT = {
     when: [path for path, marks in _MARKS.items() if str(when) in marks.get("applies_if", ())] for when in If
 }
 _DEPENDENT[If.ALLOCATION] += [  # these sections describe the allocation problem
-    *(f"environment.{name}" for name in EnvironmentConfig.model_fields if name not in ALL_FOREIGN),
+    *(
+        f"environment.{name}"
+        for name in EnvironmentConfig.model_fields
+        if name not in (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS)
+    ),
     *(f"coordination.{name}" for name in CoordinationConfig.model_fields),
 ]
 

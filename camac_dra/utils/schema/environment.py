@@ -129,7 +129,11 @@ class EnvironmentConfig(ForeignProblem):
         DynamicsConfig,
         "This section defines how demand, capacity, prices and the presence of agents change over time.",
     )
-    topology: TopologyKind = setting("fully_connected", "Choose the shape of the communication graph.")
+    topology: TopologyKind = setting(
+        "fully_connected",
+        "Choose the shape of the communication graph. With edges, it has only those listed in "
+        "topology_options.edges.",
+    )
     topology_options: TopologyOptions = setting(
         TopologyOptions, "This section holds the parameters of the topology generator."
     )

@@ -21,6 +21,8 @@ FOREIGN_SETTINGS = (
     "score_mode",
 )
 ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
+# These apply too if the network reads neighbours, which sets ``observation_type`` to ``graph``.
+NEIGHBOUR_SETTINGS = ("observation_type", "topology", "topology_options", "max_neighbors")
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
@@ -37,16 +39,17 @@ def _check_factory(name: str) -> str:
 class ForeignProblem(Section):
     """The settings for a third-party environment.
 
-    If ``factory`` is set, only these settings and ``max_episode_length`` apply. The other environment
-    settings are then ignored and are not saved.
+    If ``factory`` is set, only these settings and ``max_episode_length`` apply, and with ``graph``
+    observations the topology. The other environment settings are then ignored and are not saved.
     """
 
     factory: Annotated[str, AfterValidator(_check_factory)] | None = setting(
         None,
         "Give a Gymnasium id, or the dotted path of a function that creates a PettingZoo, Gymnasium or VMAS "
         "environment, such as mpe2.simple_spread_v3.parallel_env. It is imported, so name only code that you "
-        "trust. The only other settings in this section that then apply are max_episode_length and those "
-        "that need a factory. If null, the built-in allocation problem is used.",
+        "trust. The only other settings in this section that then apply are max_episode_length, those that "
+        "need a factory and, for a network that reads neighbours, the topology. If null, the built-in "
+        "allocation problem is used.",
     )
     factory_options: dict[str, Any] = setting(
         dict, "These keyword arguments are passed to the factory.", If.FACTORY
@@ -86,7 +89,15 @@ class ForeignProblem(Section):
     @model_serializer(mode="wrap")
     def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
         data: dict[str, Any] = handler(self)
-        return data if self.factory is None else {name: data[name] for name in ALL_FOREIGN if name in data}
+        if self.factory is None:
+            return data
+        names = (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS) if self.observes_neighbours else ALL_FOREIGN
+        return {name: data[name] for name in names if name in data}
+
+    @property
+    def observes_neighbours(self) -> bool:
+        """Whether the agents of a third-party environment also observe their neighbours in the topology."""
+        return self.factory is not None and self.value_at("observation_type") == "graph"
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each problem with the settings of a third-party environment.

@@ -20,7 +20,9 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 
-TopologyKind = Literal["fully_connected", "ring", "grid", "random", "star", "tree", "geometric", "graphml"]
+TopologyKind = Literal[
+    "fully_connected", "ring", "grid", "random", "star", "tree", "geometric", "graphml", "edges"
+]
 
 
 class EdgeConfig(Section):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
@@ -15,6 +16,7 @@ from camac_dra.utils.schema.algorithms import spec_for
 
 if TYPE_CHECKING:
     from camac_dra.environment.foreign import ThirdPartyEnvironment
+    from camac_dra.environment.foreign.neighbours import Neighbours
     from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
@@ -36,9 +38,15 @@ class ThirdPartyTask(Task):
         learner = learner_class_for(self.config)
         config = learner.configure(self.config)
         env = ForeignFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
+        with ExitStack() as on_error:
+            on_error.callback(env.close)
+            neighbours = _neighbours(config, env)
+            agent_ids = _adds_agent_ids(config, env, neighbours)
+            on_error.pop_all()
         return TrainingView(
             env,
-            agent_ids=_adds_agent_ids(config, env),
+            agent_ids=agent_ids,
+            neighbours=neighbours,
             team_reward=config.training.team_reward,
             picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
         )
@@ -147,9 +155,39 @@ class ThirdPartyTask(Task):
         return policy
 
 
-def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment) -> bool:
+def _neighbours(config: Config, env: ThirdPartyEnvironment) -> Neighbours | None:
+    """Return each agent's neighbours, or None if the network reads none or observations hold them already."""
+    from camac_dra.environment.foreign.neighbours import neighbour_table
+    from camac_dra.environment.foreign.pictures import Picture
+
+    problem = config.environment
+    space = env.single_observation_space
+    if not problem.observes_neighbours:
+        return None
+    if env.shows_rows and len(space.shape) == 2:
+        for name in ("topology", "topology_options", "max_neighbors"):
+            if problem.value_at(name) != problem.default_at(name):
+                warn_once(f"environment.{name}: has no effect, because the observations are rows already")
+        return None
+    if env.turn_based or Picture.of(space) is not None:
+        why = "only one player is present at a time" if env.turn_based else f"{space.shape} is a picture"
+        raise ConfigurationError(
+            f"model.type: {config.model.type!r} cannot read the observations of neighbours in "
+            f"{problem.factory}, because {why}. Use actor_critic"
+        )
+    if problem.topology == "fully_connected" and problem.topology_options.edges and not problem.max_neighbors:
+        warn_once(
+            "environment.topology_options.edges: have no effect, because the topology is fully_connected. To "
+            "use only these edges, set environment.topology to edges"
+        )
+    return neighbour_table(problem, env.agent_ids)
+
+
+def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment, neighbours: Neighbours | None) -> bool:
     from camac_dra.models.factory import has_network_class
 
+    if neighbours is not None:  # only ids tell one neighbour from another, whoever shares a policy
+        return config.training.agent_ids is not False
     shape = env.single_observation_space.shape
     keeps_axes = len(shape) > 1 and (env.shows_rows or has_network_class(config.model))
     if config.training.agent_ids is None:
