@@ -16,7 +16,7 @@ from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.evaluation.competition import comparable_score
-from camac_dra.training.evaluation.foreign import RandomPolicy, run_policy
+from camac_dra.training.evaluation.foreign import run_baseline
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
@@ -146,11 +146,15 @@ def test_a_restored_episode_keeps_its_sums_and_the_next_starts_from_zero():
     assert [(e["info/delay"], e["info/steps"], e["steps"]) for e in episodes] == [(STEPS, 70, STEPS)] * 2
 
 
+def homing(env, observations):
+    return {agent: (-5 * batch[:, 4:6]).clip(-1, 1) for agent, batch in observations.items()}
+
+
 def test_vmas_reports_each_world_up_to_its_own_end():
     pytest.importorskip("vmas")
-    options = {"scenario": "navigation", "n_agents": 1, "collisions": False, "agent_radius": 0.3}
+    options = {"scenario": "navigation", "n_agents": 1, "collisions": False}
     factory = ForeignFactory("vmas.make_env", options, 40, metrics={"pos_rew": "sum", "final_rew": "sum"})
-    episodes = run_policy(RandomPolicy(), factory, 256, 0)
+    episodes = run_baseline("homing", homing, factory, 8, 0)
     assert len(set(episodes.steps)) > 1
     np.testing.assert_allclose(sum(episodes.metrics.values()), episodes.per_agent, atol=1e-5)
 
