@@ -82,6 +82,7 @@ setup(
         "numpy>=2.3",
         "numba>=0.68,<0.69",  # utils/compilation*.py use private options and classes
         "scipy>=1.16",
+        "cloudpickle>=3.0",
         "highspy>=1.16",
         "pandas>=3.0",
         "pyarrow>=22",

@@ -35,6 +35,7 @@ from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_references, write_verdicts
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.reuse import reused_instances
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
@@ -109,6 +110,7 @@ class Experiment:
         training = config.training
         started = time.monotonic()
         with ExitStack() as stack:
+            stack.enter_context(reused_instances())
             processes = count_extra_processes(config)
             stack.enter_context(
                 ray_session(

@@ -26,6 +26,11 @@ def test_config_with_an_environment_factory_survives_saving_and_loading(tmp_path
         "factory_options",
         "competitive",
         "baselines",
+        "metrics",
+        "score_metric",
+        "score_mode",
+        "own_process",
+        "process_timeout",
         "max_episode_length",
     }
     path = tmp_path / "config.yaml"

@@ -39,12 +39,14 @@ class ThirdPartyEnvironment(ABC):
         turn_based: whether agents move one at a time.
         discounts_own_moves: whether rewards are discounted once per action of their agent, not per step.
         state_size: the length S of the global state in `states`; 0 if states are not read.
+        process_bytes: the private memory of an instance's own process; 0 if it has none.
     """
 
     shows_rows = False
     turn_based = False
     discounts_own_moves = False
     state_size = 0
+    process_bytes = 0
 
     def __init__(self, common: CommonSpaces, num_envs: int, metrics: Mapping[str, str] | None = None) -> None:
         self.num_envs = num_envs

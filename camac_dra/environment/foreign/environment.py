@@ -6,34 +6,18 @@ Axes: B parallel environments, N agents.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext
-from itertools import cycle
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import fit_action
-from camac_dra.environment.foreign.base import (
-    EPISODES_LOST,
-    NO_SEED,
-    ThirdPartyEnvironment,
-    draw_seed,
-    render_picture,
-)
-from camac_dra.environment.foreign.checked import (
-    CheckedEnvironment,
-    Transition,
-    close_environment,
-    possible_agents,
-)
-from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
-from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
-from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
-from camac_dra.environment.foreign.spaces import CommonSpaces
-from camac_dra.environment.foreign.states import StateReader
-from camac_dra.environment.foreign.values import copy_data
+from camac_dra.environment.foreign.base import EPISODES_LOST, NO_SEED, ThirdPartyEnvironment, draw_seed
+from camac_dra.environment.foreign.baselines import Baseline
+from camac_dra.environment.foreign.checked import Transition
+from camac_dra.environment.foreign.instance import Recipe
+from camac_dra.environment.foreign.pool import AnyInstance, InstancePool
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError, check_integer
@@ -42,7 +26,7 @@ MAX_EARLIER_RESETS = 100  # that bring a new instance to its episode; bounds a c
 
 
 class ForeignVectorEnvironment(ThirdPartyEnvironment):
-    """B instances of a third-party environment, stepped sequentially in this process.
+    """B instances of a third-party environment, in this process or in one process each.
 
     Implements `VectorMultiAgentEnvironment`. `CommonSpaces` maps the agents' differing spaces to common
     spaces, and `CheckedEnvironment` validates all results. An episode ends when no agent is left, or is
@@ -64,7 +48,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def __init__(
         self,
-        factory: Callable[[], Any] | Sequence[Callable[[], Any]],
+        factory: Callable[[], Any] | InstancePool,
         num_envs: int = 1,
         seed: int = 0,
         *,
@@ -79,7 +63,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         Args:
             factory: a callable without arguments that returns a ``ParallelEnv``, an ``AECEnv``, a
                 ``MultiAgentEnv``, or a Gymnasium environment with a Tuple or Dict of spaces; called once per
-                environment. It may also be a sequence of B such callables.
+                environment. A pool in its place also decides ``max_steps`` and ``isolated``.
             num_envs: the number of environments, B.
             seed: seeds the generator from which episode seeds are drawn.
             max_steps: episodes are truncated after this many steps; None for no limit.
@@ -96,35 +80,43 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
                 is unsupported, or the seed is not a non-negative integer.
         """
         seed = check_integer("seed", seed, 0, ConfigurationError)
-        if isolated and autoreset:
+        if not isinstance(factory, InstancePool):
+            create = factory
+            factory = InstancePool(Recipe("the environment", lambda index: create(), max_steps, isolated))
+        self._pool = factory
+        self._isolated = factory.recipe.isolated
+        if self._isolated and autoreset:
             raise ConfigurationError(
                 "isolated: needs autoreset=False, since all instances are replaced at once"
             )
-        self._factories = factory if isinstance(factory, Sequence) else [factory] * num_envs
-        self._max_steps = max_steps
-        self._isolated = isolated
-        env = self._create(0)
-        # Isolated episodes create their own instances; until then, the first one stands in for them.
-        self.envs = [env, *(env if isolated else self._create(index, env) for index in range(1, num_envs))]
-        self._shared_generators = shared_generators(env) if isolated else []
-        self._names = possible_agents(env)
-        agent_spaces = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
-        super().__init__(CommonSpaces(self._names, *agent_spaces), num_envs, metrics)
-        self.shows_rows = getattr(env, "shows_rows", False) is True
-        self.turn_based = isinstance(env, TurnBasedGame)
-        self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
-        self._index = {name: index for index, name in enumerate(self._names)}
         self._autoreset = autoreset
         self._action_history: list[list[np.ndarray]] = [
             [] for _ in range(num_envs)
         ]  # actions (N, ...) per step
         self._rng = np.random.default_rng(seed)
-        self.copies = [CheckedEnvironment(env, self.spaces, max_steps) for env in self.envs]
-        self._earlier_resets = cycle(
-            range(MAX_EARLIER_RESETS if isolated and self._advances_on_reset() else 1)
-        )
-        self._state_reader = StateReader.probe(self.copies[0]) if states else None
+        self._episodes = 0  # that have begun in isolation
+        self.copies: list[AnyInstance] = []
+        try:
+            self._create_instances(num_envs)
+            first = self.copies[0]
+            self._advances = self._isolated and self._advances_on_reset()
+            self._state_reader = first.call("probe_state") if states else None
+        except BaseException:
+            self.close()
+            raise
+        super().__init__(first.spaces, num_envs, metrics)
+        self._names = first.spaces.names
+        self._index = {name: index for index, name in enumerate(self._names)}
+        self.shows_rows = first.shows_rows
+        self.turn_based = first.turn_based
+        self.discounts_own_moves = first.discounts_own_moves
+        self.process_bytes = first.process_bytes
         self.state_size = 0 if self._state_reader is None else self._state_reader.size
+
+    @property
+    def envs(self) -> list[Any]:
+        """The B environments with PettingZoo's parallel API; stand-ins for those in other processes."""
+        return [copy.env for copy in self.copies]
 
     @property
     def observations(self) -> np.ndarray:
@@ -145,7 +137,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """The global state of each environment, (B, S) float32; None if ``state_size`` is 0."""
         if self._state_reader is None:
             return None
-        return np.array([self._state_reader.read(env) for env in self.envs])
+        return np.array([copy.call("read_state", self._state_reader) for copy in self.copies])
 
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Reset all environments and return `observations`.
@@ -156,10 +148,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """
         if seed is not None:
             self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
-        if self._isolated:
-            self.close()  # all of them first, since closing one may shut down a library such as pygame
-        for env_index in range(self.num_envs):
-            self._begin_episode(env_index)
+        self._begin_episodes([draw_seed(self._rng) for _ in self.copies])
         return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
@@ -187,7 +176,11 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def own_views(self) -> list[tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]]:
         """Return each environment with copies of its latest observations and infos by agent."""
-        return [(copy.env, copy_data(copy.observations), copy_data(copy.infos)) for copy in self.copies]
+        return [copy.view() for copy in self.copies]
+
+    def call_baseline(self, name: str, baseline: Baseline) -> Any:
+        """Return a baseline's actions by agent for the first environment, from that environment's process."""
+        return self.copies[0].call_baseline(name, baseline)
 
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
         """Step all environments with actions in the format that the third-party environment defines.
@@ -219,10 +212,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         masks = []
         states = []
         episodes = []
-        for env_index, env in enumerate(self.copies):
-            if not env.present:
-                continue
-            transition = self._step_one(env_index, actions[env_index])
+        restarted = []
+        for env_index, transition in self._step_all(actions):
+            env = self.copies[env_index]
             rewards[env_index] = transition.rewards
             if transition.terminated:
                 terminated[env_index, transition.terminated] = True
@@ -237,11 +229,15 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             if self._state_reader is not None:
                 terminal = terminated[env_index, active[env_index]].all()  # then state() may no longer work
                 states.append(
-                    np.zeros(self.state_size, np.float32) if terminal else self._state_reader.read(env.env)
+                    np.zeros(self.state_size, np.float32)
+                    if terminal
+                    else env.call("read_state", self._state_reader)
                 )
             episodes.append(self._episode_metrics(env_index))
             if self._autoreset:
-                self._begin_episode(env_index)
+                env.submit("reset", draw_seed(self._rng))
+                restarted.append(env_index)
+        self._await_resets(restarted)
         return StepResult(
             observations=self._finite_observations(),
             rewards=np.array(rewards),
@@ -293,8 +289,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self._rng.bit_generator.state = json.loads(state["rng"])
         if NO_SEED in state["seeds"]:
             return
+        self._begin_episodes([int(seed) for seed in state["seeds"]])
         for env_index in range(self.num_envs):
-            self._begin_episode(env_index, int(state["seeds"][env_index]))
             self._replay(env_index, np.asarray(state["played"][env_index]))
         same_length = all(
             len(replayed) == len(saved)
@@ -305,57 +301,70 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def render(self) -> Any:
         """Return the first environment's rendering."""
-        return render_picture(self.envs[0])
+        return self.copies[0].call("render")
 
     def close(self) -> None:
         """Close all environments."""
-        for env in {id(env): env for env in self.envs}.values():
-            close_environment(env)
+        for copy in self.copies:
+            self._pool.release(copy)
 
     def _check_running(self) -> None:
         if self.copies[0].seed is None:
             raise ActionError("no episode is running. Call reset() first")
 
-    def _begin_episode(self, env_index: int, seed: int | None = None) -> None:
-        """Start an episode in one environment, drawing a seed if none is given."""
-        seed = draw_seed(self._rng) if seed is None else seed
-        if self._isolated:
-            self._replace(env_index, seed)
-        with self._randomness(seed, 0):
-            self.copies[env_index].reset(seed)
-        self._action_history[env_index] = []
-        self.info_metrics.begin(env_index)
-        self._update_present(env_index)
-
-    def _create(self, env_index: int, other: Any = None) -> Any:
-        """Return a new instance, which must be distinct from ``other``."""
-        env = as_parallel(self._factories[env_index](), self._max_steps)
-        if other is not None and getattr(env, "unwrapped", env) is getattr(other, "unwrapped", other):
+    def _create_instances(self, num_envs: int) -> None:
+        """Fill `copies`. Isolated episodes get their own instances; until then, the first stands in."""
+        first = self._pool.acquire(0)
+        self.copies = [first]
+        first.wait()
+        self._pool.recipe.spaces = first.spaces
+        for index in range(1, num_envs):
+            self.copies.append(first if self._isolated else self._pool.acquire(index))
+        for copy in self.copies:
+            copy.wait()
+        if not self._isolated and num_envs > 1 and _is_same_object(first.env, self.copies[1].env):
             raise ConfigurationError(
                 "the factory must create a new environment in every call, but returned the same object twice"
             )
-        return env
 
-    def _replace(self, env_index: int, seed: int) -> None:
-        """Put a new instance in the place of a closed environment, ready for the next episode in order."""
-        with self._randomness(seed, -1):
-            self.envs[env_index] = self._create(env_index)
-            self.copies[env_index] = CheckedEnvironment(self.envs[env_index], self.spaces, self._max_steps)
-            for _ in range(next(self._earlier_resets)):
-                self.copies[env_index].reset(seed)
+    def _begin_episodes(self, seeds: Sequence[int]) -> None:
+        """Start an episode in each environment; in a new instance if a reused one remembers its past."""
+        self._reset_all(seeds, replace=self._isolated)
+        if not all(map(self._pool.starts_as_before, self.copies)):
+            self._pool.close()
+            self._reset_all(seeds, replace=True)
+        self._episodes += len(seeds)
+
+    def _reset_all(self, seeds: Sequence[int], *, replace: bool) -> None:
+        if replace:
+            self.close()  # all of them first, since closing one may shut down a library such as pygame
+            for env_index, seed in enumerate(seeds):
+                self.copies[env_index] = self._acquire(env_index, seed)
+        for copy, seed in zip(self.copies, seeds, strict=True):
+            copy.submit("reset", seed)
+        self._await_resets(range(self.num_envs))
+
+    def _acquire(self, env_index: int, seed: int) -> AnyInstance:
+        """Return an instance for the next episode. In isolation, its index is the episode's number."""
+        if not self._isolated:
+            return self._pool.acquire(env_index)
+        episode = self._episodes + env_index
+        return self._pool.acquire(episode, seed, episode % MAX_EARLIER_RESETS if self._advances else 0)
+
+    def _await_resets(self, env_indices: Iterable[int]) -> None:
+        for env_index in env_indices:
+            self.copies[env_index].wait()
+            self._action_history[env_index] = []
+            self.info_metrics.begin(env_index)
+            self._update_present(env_index)
 
     def _advances_on_reset(self) -> bool:
         """Return whether two resets with one seed differ, as when each moves on to the next day of data."""
         starts = []
         for _ in range(2):
-            with self._randomness(0, 0):
-                self.copies[0].reset(0)
+            self.copies[0].call("reset", 0)
             starts.append(self.copies[0].rows.copy())
         return not np.array_equal(starts[0], starts[1])
-
-    def _randomness(self, seed: int, step: int) -> AbstractContextManager[None]:
-        """Return the context in which an environment runs a step of the episode with ``seed``."""
-        return seeded_process(seed, step, self._shared_generators) if self._isolated else nullcontext()
 
     def _replay(self, env_index: int, history: np.ndarray) -> None:
         """Replay an episode's actions (T, N, ...) in one environment."""
@@ -365,22 +374,30 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
                 return
             self._action_history[env_index].append(actions.copy())
             converted = self.spaces.to_own(actions)
-            self._step_one(env_index, {name: converted[self._index[name]] for name in present})
+            self.copies[env_index].call("step", {name: converted[self._index[name]] for name in present})
+            self._record_step(env_index, present)
             self.copies[env_index].check_finite()
 
-    def _step_one(self, env_index: int, actions: dict[Hashable, Any]) -> Transition:
-        """Step one environment with actions in the agents' own spaces."""
+    def _step_all(self, actions: Sequence[dict[Hashable, Any]]) -> Iterator[tuple[int, Transition]]:
+        """Yield the index and transition of each environment whose episode is not over.
+
+        Processes step at the same time. An instance in this process steps only when it is its turn.
+        """
+        steps: Iterable[tuple[int, list[Hashable], Callable[[], Transition]]] = (
+            (env_index, copy.present, copy.submit("step", actions[env_index]))
+            for env_index, copy in enumerate(self.copies)
+            if copy.present
+        )
+        for env_index, acted, result in steps if self._pool.process_timeout is None else list(steps):
+            transition = result()
+            self._record_step(env_index, acted)
+            yield env_index, transition
+
+    def _record_step(self, env_index: int, acted: list[Hashable]) -> None:
         env = self.copies[env_index]
-        before = env.present
-        if self._isolated:
-            with self._randomness(env.seed or 0, env.steps + 1):
-                transition = env.step(actions)
-        else:  # even an empty context is measurable in a fast simulator
-            transition = env.step(actions)
         self.info_metrics.add(env_index, env.infos)
-        if env.present != before:
+        if env.present != acted:
             self._update_present(env_index)
-        return transition
 
     def _update_present(self, env_index: int) -> None:
         """Record which agents take part in the next step of an environment."""
@@ -418,3 +435,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
                     "Such actions are clipped to the bounds of the space"
                 )
         return fitted
+
+
+def _is_same_object(env: Any, other: Any) -> bool:
+    return getattr(env, "unwrapped", env) is getattr(other, "unwrapped", other)

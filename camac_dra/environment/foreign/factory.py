@@ -9,6 +9,7 @@ import shlex
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import Any
 
 import gymnasium
@@ -18,9 +19,12 @@ from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.env_context import Placement, call_factory, current_placement
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
-from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.environment.foreign.instance import Recipe
+from camac_dra.environment.foreign.pool import InstancePool
+from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
 
 # The optional libraries of environments: the requirement to install, by the module that is missing.
@@ -59,6 +63,7 @@ class ForeignFactory:
     max_episode_length: int | None = None
     placement: Placement = field(default_factory=Placement)
     metrics: Mapping[str, str] = field(default_factory=dict)
+    process_timeout: float | None = None  # seconds per call, with a process for each instance
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -73,7 +78,11 @@ class ForeignFactory:
                 "your environment, such as my_package.make_env"
             )
         return cls(
-            config.factory, dict(config.factory_options), config.max_episode_length, metrics=config.metrics
+            config.factory,
+            dict(config.factory_options),
+            config.max_episode_length,
+            metrics=config.metrics,
+            process_timeout=config.process_timeout if config.own_process else None,
         )
 
     def __call__(
@@ -84,39 +93,60 @@ class ForeignFactory:
         autoreset: bool = True,
         states: bool = False,
         isolated: bool = False,
+        pool: InstancePool | None = None,
     ) -> ThirdPartyEnvironment:
         """Create ``num_envs`` environments; the arguments are those of `ForeignVectorEnvironment`.
+
+        A ``pool`` from `make_pool` supplies the instances, and decides whether they are isolated.
 
         Raises:
             ConfigurationError: the path cannot be imported, the factory returns an unknown kind of object, or
                 its spaces are unsupported.
         """
-        limits: dict[str, Any] = {
-            "max_steps": self.max_episode_length,
-            "autoreset": autoreset,
-            "metrics": self.metrics,
-        }
         try:
             if not self.batched:
-                # Evaluation's episodes must not depend on how many of them run at once.
-                makers = [self._at(index if autoreset else 0).make for index in range(num_envs)]
+                pool = pool or self.make_pool(isolated, numbered=autoreset)
                 return ForeignVectorEnvironment(
-                    makers, num_envs, seed, states=states, isolated=isolated, **limits
+                    pool, num_envs, seed, autoreset=autoreset, states=states, metrics=self.metrics
+                )
+            if self.process_timeout is not None:
+                raise ConfigurationError(
+                    "environment.own_process must be false, since one instance simulates all environments"
                 )
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
-            return VmasVectorEnvironment(self.make(num_envs=num_envs), seed, **limits)
+            batch = self.make(num_envs=num_envs)
+            return VmasVectorEnvironment(
+                batch, seed, max_steps=self.max_episode_length, autoreset=autoreset, metrics=self.metrics
+            )
         except ConfigurationError as error:
             text = str(error)
             raise ConfigurationError(
                 text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}"
             ) from error
 
+    def make_pool(self, isolated: bool, capacity: int = 0, *, numbered: bool = False) -> InstancePool:
+        """Return a source of instances that keeps up to ``capacity`` of them for reuse.
+
+        Only ``numbered`` instances get their own vector index, since evaluation's episodes must not depend on
+        how many of them run at once.
+        """
+        factory = replace(self, placement=current_placement())
+        if self.process_timeout is not None and self.path.startswith(SCRIPT):  # a child cannot import it
+            factory = replace(factory, path=ScriptPath.of(self.path, self._load()))
+        recipe = Recipe(
+            self.path, partial(factory._make_instance, numbered), self.max_episode_length, isolated
+        )
+        return InstancePool(recipe, self.process_timeout, capacity)
+
+    def _make_instance(self, numbered: bool, index: int) -> Any:
+        return replace(self, placement=replace(self.placement, vector_index=index if numbered else 0)).make()
+
     @property
     def key(self) -> Hashable:
         """A hashable identity, under which facts about the environment can be cached."""
         source = self.path if re.fullmatch(GYMNASIUM_ID, self.path) else self._load()
-        return source, repr(self.options), self.max_episode_length
+        return source, repr(self.options), self.max_episode_length, self.process_timeout
 
     @property
     def batched(self) -> bool:
@@ -149,9 +179,6 @@ class ForeignFactory:
                 f"{SETTING}: {self.path}({listed}) raised {type(error).__name__}: {str(error).rstrip('.?')}. "
                 f"Check {suspect}the arguments in environment.factory_options"
             ) from error
-
-    def _at(self, vector_index: int) -> ForeignFactory:
-        return replace(self, placement=replace(current_placement(), vector_index=vector_index))
 
     def _load(self) -> Callable[..., Any]:
         if re.fullmatch(GYMNASIUM_ID, self.path):

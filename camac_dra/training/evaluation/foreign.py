@@ -5,24 +5,21 @@ Axes: B parallel environments, K metrics, N agents.
 
 from __future__ import annotations
 
-import copy
 import math
-import operator
-import zlib
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import replace
 from typing import Any, Protocol
 
 import numpy as np
-from gymnasium import spaces
 
-from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment, draw_seed
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.foreign.baselines import Baseline
-from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
+from camac_dra.training.evaluation.random_play import RANDOM, RandomActions, RandomPolicy
+from camac_dra.training.evaluation.reuse import evaluation_environment, repeatability, reused_instances
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.training.evaluation.verdict import UNTRAINED
@@ -33,9 +30,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
 from camac_dra.utils.schema import EnvironmentConfig
 
-RANDOM = "random"
 MAX_BATCHED_EPISODES = 1024  # that a batched simulator runs at once
-_RANDOM_STREAM = 1  # decouples random actions from an environment with the same seed
 
 
 class BatchPolicy(Protocol):
@@ -53,37 +48,6 @@ class BatchPolicy(Protocol):
         """Return the actions (B, N, ...) in the common action space."""
 
 
-class RandomPolicy:
-    """A `BatchPolicy` that chooses uniformly among the valid actions of the common action space."""
-
-    name = RANDOM
-
-    def __init__(self) -> None:
-        self.seed(0)
-
-    def seed(self, seed: int) -> None:
-        """Seed the generator that samples actions."""
-        self._rng = np.random.default_rng([seed, _RANDOM_STREAM])
-
-    def begin(self, env: ThirdPartyEnvironment) -> None:
-        """Do nothing, since the policy has no memory."""
-
-    def actions_in(self, env: ThirdPartyEnvironment) -> np.ndarray:
-        """Return random actions (B, N, ...). An unbounded component is drawn from a normal distribution."""
-        space: Any = env.single_action_space
-        shape = (*env.present.shape, *space.shape)
-        masks = env.action_masks
-        if masks is None:
-            bounded = space.bounded_below & space.bounded_above
-            uniform = self._rng.uniform(
-                np.where(bounded, space.low, 0), np.where(bounded, space.high, 0), shape
-            )
-            return np.where(bounded, uniform, self._rng.normal(size=shape)).clip(space.low, space.high)
-        masks = masks.reshape(*shape, -1)
-        exists = np.arange(masks.shape[-1]) <= np.asarray(action_bounds(space)[1])[..., None]
-        return (self._rng.random(masks.shape) * (masks & exists)).argmax(-1)
-
-
 @preserved_global_generators()
 def run_policy(
     policy: BatchPolicy, factory: ForeignFactory, num_episodes: int, seed: int, *, isolated: bool = True
@@ -98,7 +62,7 @@ def run_policy(
         ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
     """
     check_integer("num_episodes", num_episodes, 1, ConfigurationError)
-    env = factory(_batch_size(factory, num_episodes), seed, autoreset=False, isolated=isolated)
+    env = evaluation_environment(factory, _batch_size(factory, num_episodes), seed, isolated=isolated)
     policy.seed(seed)
     return _run_episodes(
         policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin
@@ -130,12 +94,15 @@ def run_baseline(
     """
     check_integer("num_episodes", num_episodes, 1, ConfigurationError)
     num_envs = _batch_size(factory, num_episodes) if factory.batched else 1
-    env = factory(num_envs, seed, autoreset=False, isolated=True)
+    env = evaluation_environment(factory, num_envs, seed, isolated=True)
     opponent = RandomPolicy()
     opponent.seed(seed)
 
     def step() -> StepResult:
-        actions = env.call_baseline(name, baseline)
+        if isinstance(baseline, RandomActions):  # its generators must outlast the process of an episode
+            actions: Any = baseline(*env.own_views()[0])
+        else:
+            actions = env.call_baseline(name, baseline)
         if side is not None and isinstance(actions, Mapping):
             random_actions = opponent.actions_in(env)
             for index in np.flatnonzero(~side).tolist():
@@ -190,51 +157,7 @@ def _run_episodes(
     )
 
 
-class RandomActions:
-    """A `Baseline` in which every agent samples from its own action space."""
-
-    def __init__(self, seed: int) -> None:
-        self._seeds = np.random.default_rng(seed)
-        self._spaces: dict[Hashable, Any] = {}
-        self._copied: dict[int, Any] = {}  # agents that share a space share its copy
-
-    def __call__(
-        self, env: Any, observations: Mapping[Hashable, Any], infos: Mapping[Hashable, Any] | None = None
-    ) -> dict[Hashable, Any]:
-        """Return a random action for each live agent, respecting its action mask if it has one."""
-        for agent in env.agents:
-            if agent not in self._spaces:  # a copy, since the environment may sample from its space too
-                self._spaces[agent] = copy.deepcopy(env.action_space(agent), self._copied)
-                self._spaces[agent].seed(draw_seed(self._seeds))
-        return {
-            agent: self._draw(agent, observations.get(agent), (infos or {}).get(agent))
-            for agent in env.agents
-        }
-
-    def _draw(self, agent: Hashable, observation: Any, info: Any) -> Any:
-        space = self._spaces[agent]
-        possible = (
-            None if isinstance(space, spaces.Box) else possible_actions(agent, space, observation, info)
-        )
-        if possible is None:
-            return _sample(space)
-        drawn = [space.np_random.choice(np.flatnonzero(part)) for part in possible]
-        return (np.reshape(drawn, space.shape) + space.start).astype(space.dtype)[()]
-
-
-def _sample(space: Any) -> Any:
-    """Sample a random action from ``space``.
-
-    This also works for a Box space whose bounds are so large that Gymnasium's sampler overflows.
-    """
-    try:
-        with np.errstate(over="raise", invalid="raise"):
-            return space.sample()
-    except (ArithmeticError, ValueError):
-        share = space.np_random.random(space.shape)
-        return (1.0 - share) * space.low + share * space.high
-
-
+@reused_instances()
 def compare_foreign(
     policy: JointPolicy,
     problem: EnvironmentConfig,
@@ -256,7 +179,7 @@ def compare_foreign(
     if untrained is not None:
         begin_stage(UNTRAINED)
         others.append(replace(run_policy(untrained, factory, episodes, seed), name=UNTRAINED))
-    if not factory.batched and not _is_repeatable(factory, seed):
+    if not factory.batched and not repeatability(factory).in_new_instance:
         warn_once(
             f"environment.factory: {problem.factory} gives different episodes for the same seed and actions, "
             "so the rows of the comparison play different episodes. Derive its randomness from reset()'s "
@@ -265,29 +188,7 @@ def compare_foreign(
     return ForeignComparison([trained, *others], episodes, seed, policy.action_mode, ScoreMetric.of(problem))
 
 
-@preserved_global_generators()
-def _is_repeatable(factory: ForeignFactory, seed: int) -> bool:
-    """Return whether an episode of random play beside another one can be replayed on its own."""
-    policy = RandomPolicy()
-    actions = []
-    with closing(factory(2, seed, autoreset=False, isolated=True)) as env:
-        checksums = [_checksum(env.reset())]
-        while env.present[0].any():
-            actions.append(policy.actions_in(env))
-            result = env.step(actions[-1])
-            checksums.append(_checksum(result.observations, result.rewards, result.present))
-    with closing(factory(1, seed, autoreset=False, isolated=True)) as env:
-        start = _checksum(env.reset())
-        results = (env.step(batch[:1]) for batch in actions)
-        replayed = (_checksum(result.observations, result.rewards, result.present) for result in results)
-        return start == checksums[0] and all(map(operator.eq, replayed, checksums[1:]))
-
-
-def _checksum(*batches: np.ndarray) -> int:
-    """Return a checksum of the first environment's entries in arrays (B, ...)."""
-    return zlib.crc32(b"".join(batch[0].tobytes() for batch in batches))
-
-
+@reused_instances()
 def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:
     """Run random actions and the baselines of ``problem`` on the same episodes as `run_policy`.
 

@@ -336,6 +336,8 @@ _ADDED_SETTINGS = (
     "environment.dynamics.replay.price_unit",
     "environment.dynamics.sessions.price_table",
     "environment.metrics",
+    "environment.own_process",
+    "environment.process_timeout",
     "environment.score_metric",
     "environment.score_mode",
     "model.bidding",

@@ -26,6 +26,7 @@ class ProblemSizes:
         picture: length of a flattened picture after scaling it down; 0 if observations are not pictures.
         value_bytes: size of one value of an observation.
         patience: the longest deadline in steps; 0 without deadlines.
+        process_bytes: the memory of an environment's own process; 0 if it has none.
     """
 
     agents: int
@@ -37,6 +38,7 @@ class ProblemSizes:
     picture: int = 0
     value_bytes: int = 4
     patience: int = 0
+    process_bytes: int = 0
 
 
 _measured: dict[Hashable, ProblemSizes] = {}  # by `ForeignFactory.key`
@@ -104,8 +106,8 @@ def _measure(problem: EnvironmentConfig) -> ProblemSizes:
     factory = ForeignFactory.of(problem)
     if factory.key not in _measured:
         env = factory(1, 0)
-        with suppress(Exception):  # some cannot be closed before their first reset
-            env.close()
+        process_bytes = env.process_bytes
+        env.close()
         space = env.single_observation_space
         observation = int(flatdim(space))
         picture = pictures.Picture.of(space)
@@ -118,5 +120,6 @@ def _measure(problem: EnvironmentConfig) -> ProblemSizes:
             action=int(flatdim(env.single_action_space)),
             picture=0 if picture is None else picture.size,
             value_bytes=space.low.itemsize,
+            process_bytes=process_bytes,
         )
     return _measured[factory.key]

@@ -307,7 +307,9 @@ def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
         problem = _input_sizes(config)
     elif not config.reads_pictures:
         problem = replace(problem, value_bytes=4)
-    return ResourceEstimate(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
+    return ResourceEstimate(
+        num_envs * (STEP_COPIES * problem.agents * _row_bytes(problem) + problem.process_bytes)
+    )
 
 
 def _row_bytes(problem: ProblemSizes) -> int:

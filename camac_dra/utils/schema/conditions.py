@@ -35,6 +35,7 @@ class If(Enum):
 
     ALLOCATION = "environment.factory", "is", None
     FACTORY = "environment.factory", "is not", None
+    OWN_PROCESS = "environment.own_process", "is", True
     # The problem
     BUILT_IN_REWARD = "environment.reward_fn", "is", None
     WEIGHTED = "environment.reward_function", "is", "weighted"

@@ -8,7 +8,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serializer
 
-from camac_dra.utils.schema.base import DOTTED, CodePath, Section, setting
+from camac_dra.utils.schema.base import DOTTED, CodePath, Positive, Section, setting
 from camac_dra.utils.schema.conditions import If
 
 FOREIGN_SETTINGS = (
@@ -19,6 +19,8 @@ FOREIGN_SETTINGS = (
     "metrics",
     "score_metric",
     "score_mode",
+    "own_process",
+    "process_timeout",
 )
 ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
 # These apply too if the network reads neighbours, which sets ``observation_type`` to ``graph``.
@@ -84,6 +86,20 @@ class ForeignProblem(Section):
         None,
         "Say whether the lowest or the highest score_metric is best. It is required with score_metric.",
         If.FACTORY,
+    )
+    own_process: bool = setting(
+        False,
+        "Run each instance of the environment in a process of its own. The instances then step at the same "
+        "time. Use this for a slow simulator, or one that allows only one instance per process.",
+        If.FACTORY,
+        resumable=True,
+    )
+    process_timeout: Positive = setting(
+        120.0,
+        "Stop with an error if an instance in its own process needs more than this many seconds for one "
+        "call, such as its constructor, reset or step.",
+        If.OWN_PROCESS,
+        resumable=True,
     )
 
     @model_serializer(mode="wrap")

@@ -1,0 +1,180 @@
+"""One instance of a third-party environment: all code that touches the simulator's object."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from typing import Any, ClassVar
+from weakref import WeakSet
+
+import numpy as np
+
+from camac_dra.environment.foreign.base import render_picture
+from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
+from camac_dra.environment.foreign.checked import (
+    SETTING,
+    CheckedEnvironment,
+    Transition,
+    call_failed,
+    close_environment,
+    possible_agents,
+)
+from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
+from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
+from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.foreign.states import StateReader
+from camac_dra.environment.foreign.values import copy_data
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
+
+
+@dataclass
+class Recipe:
+    """The arguments that all instances of a vector environment share.
+
+    Attributes:
+        name: of the environment, for messages.
+        factory: returns a new third-party environment, given its index in the vector environment.
+        max_steps: episodes are truncated after this many steps; None for no limit.
+        isolated: whether the process's random generators are seeded for each step.
+        spaces: those of the first instance, once it exists.
+        generators: those that all instances in this process share, once one exists.
+    """
+
+    name: str
+    factory: Callable[[int], Any]
+    max_steps: int | None
+    isolated: bool
+    spaces: CommonSpaces | None = None
+    generators: list[Any] | None = field(default=None, repr=False)
+
+    def randomness(self, seed: int | None, step: int) -> AbstractContextManager[None]:
+        """Return the context for a step of the episode with ``seed``; step -1 is the construction."""
+        if not self.isolated or seed is None:
+            return nullcontext()
+        return seeded_process(seed, step, self.generators or ())
+
+
+class Instance(CheckedEnvironment):
+    """A third-party environment in this process. `ProcessInstance` has the same interface.
+
+    Attributes:
+        spaces: the agents' own spaces, and their common spaces.
+        shows_rows, turn_based, discounts_own_moves, process_bytes: see `ThirdPartyEnvironment`.
+        is_usable: whether the instance can begin another episode.
+    """
+
+    is_usable = True
+    process_bytes = 0
+    _open: ClassVar[WeakSet[Instance]] = WeakSet()
+    _events: ClassVar[int] = 0  # constructions, resets and closes in this process
+
+    def __init__(self, recipe: Recipe, index: int, seed: int | None = None, earlier_resets: int = 0) -> None:
+        """Create the environment. If it is isolated, prepare it for the episode with ``seed``.
+
+        Raises:
+            ConfigurationError: the factory fails or returns another kind of object, or a space is
+                unsupported.
+        """
+        self._recipe = recipe
+        with recipe.randomness(seed, -1):
+            try:
+                env = as_parallel(recipe.factory(index), recipe.max_steps)
+            except ConfigurationError as error:
+                _suggest_own_process(error, bool(Instance._open))
+                raise
+            self.spaces = recipe.spaces or _read_spaces(env)
+            super().__init__(env, self.spaces, recipe.max_steps)
+            for _ in range(earlier_resets):
+                super().reset(seed or 0)
+        if recipe.isolated and recipe.generators is None:
+            recipe.generators = shared_generators(env)
+        self.shows_rows = getattr(env, "shows_rows", False) is True
+        self.turn_based = isinstance(env, TurnBasedGame)
+        self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
+        Instance._open.add(self)
+        self._count_event()
+
+    def call(self, method: str, *arguments: Any) -> Any:
+        """Return the result of one of this class's methods."""
+        return getattr(self, method)(*arguments)
+
+    def submit(self, method: str, *arguments: Any) -> Callable[[], Any]:
+        """Run one of this class's methods, and return a function that returns its result."""
+        result = getattr(self, method)(*arguments)
+        return lambda: result
+
+    def wait(self) -> None:
+        """Return at once, since calls in this process are synchronous."""
+
+    def reset(self, seed: int) -> None:
+        """Start an episode."""
+        try:
+            with self._recipe.randomness(seed, 0):
+                super().reset(seed)
+        except ConfigurationError as error:
+            _suggest_own_process(error, self._events_seen != Instance._events)
+            raise
+        self._count_event()
+
+    def step(self, actions: dict[Hashable, Any]) -> Transition:
+        """Advance by one step with actions in the agents' own spaces."""
+        try:
+            if not self._recipe.isolated:  # even an empty context is measurable in a fast simulator
+                return super().step(actions)
+            with self._recipe.randomness(self.seed, self.steps + 1):
+                return super().step(actions)
+        except ConfigurationError as error:
+            _suggest_own_process(error, self._events_seen != Instance._events)
+            raise
+        finally:
+            self._events_seen = Instance._events
+
+    def view(self) -> tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]:
+        """Return the environment with copies of its latest observations and infos by agent."""
+        return self.env, copy_data(self.observations), copy_data(self.infos)
+
+    def call_baseline(self, name: str, baseline: Baseline) -> Any:
+        """Return a baseline's actions by agent, unchecked."""
+        return baseline_actions(name, baseline, *self.view())
+
+    def probe_state(self) -> StateReader | None:
+        """Return the reader of the environment's ``state()``, or None if it has none."""
+        return StateReader.probe(self)
+
+    def read_state(self, reader: StateReader) -> np.ndarray:
+        """Return the global state (S,)."""
+        return reader.read(self.env)
+
+    def render(self) -> Any:
+        """Return the environment's rendering."""
+        return render_picture(self.env)
+
+    def close(self) -> None:
+        """Close the environment. A failure is only a warning, and not even that before the first reset."""
+        Instance._open.discard(self)
+        self._count_event()
+        try:
+            close_environment(self.env)
+        except Exception as error:  # noqa: BLE001 (third-party code may raise anything)
+            if self.seed is not None:
+                warn_once(f"{SETTING}: {call_failed(self.env, 'close', error)}")
+
+    def _count_event(self) -> None:
+        Instance._events += 1
+        self._events_seen = Instance._events
+
+
+def _suggest_own_process(error: ConfigurationError, disturbed: bool) -> None:
+    """Extend the message of a simulator's own exception, if another instance may have caused it."""
+    if disturbed and error.__cause__ is not None:
+        error.args = (
+            f"{error}. If the simulator allows only one instance per process, set environment.own_process",
+        )
+
+
+def _read_spaces(env: Any) -> CommonSpaces:
+    names = possible_agents(env)
+    return CommonSpaces(names, list(map(env.observation_space, names)), list(map(env.action_space, names)))

@@ -1,0 +1,95 @@
+"""Random actions in third-party environments.
+
+Axes: B parallel environments, N agents.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Hashable, Mapping
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.environment.foreign import ThirdPartyEnvironment, draw_seed
+from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
+
+RANDOM = "random"
+_RANDOM_STREAM = 1  # decouples random actions from an environment with the same seed
+
+
+class RandomPolicy:
+    """A `BatchPolicy` that chooses uniformly among the valid actions of the common action space."""
+
+    name = RANDOM
+
+    def __init__(self) -> None:
+        self.seed(0)
+
+    def seed(self, seed: int) -> None:
+        """Seed the generator that samples actions."""
+        self._rng = np.random.default_rng([seed, _RANDOM_STREAM])
+
+    def begin(self, env: ThirdPartyEnvironment) -> None:
+        """Do nothing, since the policy has no memory."""
+
+    def actions_in(self, env: ThirdPartyEnvironment) -> np.ndarray:
+        """Return random actions (B, N, ...). An unbounded component is drawn from a normal distribution."""
+        space: Any = env.single_action_space
+        shape = (*env.present.shape, *space.shape)
+        masks = env.action_masks
+        if masks is None:
+            bounded = space.bounded_below & space.bounded_above
+            uniform = self._rng.uniform(
+                np.where(bounded, space.low, 0), np.where(bounded, space.high, 0), shape
+            )
+            return np.where(bounded, uniform, self._rng.normal(size=shape)).clip(space.low, space.high)
+        masks = masks.reshape(*shape, -1)
+        exists = np.arange(masks.shape[-1]) <= np.asarray(action_bounds(space)[1])[..., None]
+        return (self._rng.random(masks.shape) * (masks & exists)).argmax(-1)
+
+
+class RandomActions:
+    """A `Baseline` in which every agent samples from its own action space."""
+
+    def __init__(self, seed: int) -> None:
+        self._seeds = np.random.default_rng(seed)
+        self._spaces: dict[Hashable, Any] = {}
+        self._copied: dict[int, Any] = {}  # agents that share a space share its copy
+
+    def __call__(
+        self, env: Any, observations: Mapping[Hashable, Any], infos: Mapping[Hashable, Any] | None = None
+    ) -> dict[Hashable, Any]:
+        """Return a random action for each live agent, respecting its action mask if it has one."""
+        for agent in env.agents:
+            if agent not in self._spaces:  # a copy, since the environment may sample from its space too
+                self._spaces[agent] = copy.deepcopy(env.action_space(agent), self._copied)
+                self._spaces[agent].seed(draw_seed(self._seeds))
+        return {
+            agent: self._draw(agent, observations.get(agent), (infos or {}).get(agent))
+            for agent in env.agents
+        }
+
+    def _draw(self, agent: Hashable, observation: Any, info: Any) -> Any:
+        space = self._spaces[agent]
+        possible = (
+            None if isinstance(space, spaces.Box) else possible_actions(agent, space, observation, info)
+        )
+        if possible is None:
+            return _sample(space)
+        drawn = [space.np_random.choice(np.flatnonzero(part)) for part in possible]
+        return (np.reshape(drawn, space.shape) + space.start).astype(space.dtype)[()]
+
+
+def _sample(space: Any) -> Any:
+    """Sample a random action from ``space``.
+
+    This also works for a Box space whose bounds are so large that Gymnasium's sampler overflows.
+    """
+    try:
+        with np.errstate(over="raise", invalid="raise"):
+            return space.sample()
+    except (ArithmeticError, ValueError):
+        share = space.np_random.random(space.shape)
+        return (1.0 - share) * space.low + share * space.high
