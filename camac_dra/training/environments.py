@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
+from contextlib import closing
 from functools import partial
 
 import numpy as np
@@ -83,25 +84,48 @@ def check_training_setup(
         _check_reward_fn(config.environment)
     if gpu_elsewhere:
         config = config.with_value("training.num_gpus", 0.0)
-    held_out = config.held_out()
-    teams = []
-    for variant in [config, *([held_out] if held_out != config else [])]:
-        env = vector_factory(variant)(1, config.training.seed)
-        teams.append(PolicyMapping.of(env, config.training.policies))
-        learner(config, team or teams[-1])  # raises if the learner does not support the problem
-        _check_summed_rewards(configured, learner)
-        task_for(configured, probe=False).check_env(env)
-        env.close()
-    differing = teams[0].differences(teams[-1])
-    if dynamics_class(config.environment).data_sizes(config.environment):
+
+    def check(variant: Config) -> PolicyMapping:
+        with closing(vector_factory(variant)(1, config.training.seed)) as env:
+            mapping = PolicyMapping.of(env, config.training.policies)
+            learner(config, team or mapping)  # raises if the learner does not support the problem
+            _check_summed_rewards(configured, learner)
+            task_for(configured, probe=False).check_env(env)
+        return mapping
+
+    trained = check(config)
+    has_data_sizes = dynamics_class(config.environment).data_sizes(config.environment)
+    if has_data_sizes:
         _check_size_independence(config)
-        differing = {name: text for name, text in differing.items() if name not in ("agents", "resources")}
-    if differing:
-        raise ConfigurationError(
-            "environment.dynamics: evaluation must use the same agents, resources, observations and actions "
-            f"as training, but these differ: {'; '.join(differing.values())}"
-        )
-    return teams[0]
+    for setting, variant in _evaluation_variants(config).items():
+        try:
+            differing = trained.differences(check(variant))
+        except ConfigurationError as error:
+            if config.environment.factory is None:
+                raise
+            raise ConfigurationError(f"{setting}: with these options, {error}") from error
+        if has_data_sizes:
+            differing = {
+                name: text for name, text in differing.items() if name not in ("agents", "resources")
+            }
+        if differing:
+            raise ConfigurationError(
+                f"{setting}: evaluation must use the same agents, resources, observations and actions as "
+                f"training, but these differ: {'; '.join(differing.values())}"
+            )
+    return trained
+
+
+def _evaluation_variants(config: Config) -> dict[str, Config]:
+    """Return the configurations of validation and the test that differ from training's, by their setting."""
+    problem = config.environment
+    if problem.factory is None:
+        return {} if config.held_out() == config else {"environment.dynamics": config.held_out()}
+    variants = {
+        "environment.validation_options": config.for_validation(),
+        "environment.test_options": config.held_out(),
+    }
+    return {setting: variant for setting, variant in variants.items() if config.value_at(setting)}
 
 
 def _check_size_independence(config: Config) -> None:

@@ -64,8 +64,9 @@ def data_digests(config: Config) -> dict[str, str]:
 
 
 def option_digests(config: Config) -> dict[str, str]:
-    """Return the digests of the files that ``environment.factory_options`` names, which may be outputs."""
-    paths = _find_files(config.environment.factory_options)
+    """Return the digests of the files that a factory gets in training or validation, which may be outputs."""
+    problem = config.environment
+    paths = _find_files(problem.factory_options) + _find_files(problem.validation_options)
     return {path: _digest(path) for path in paths if os.access(path, os.R_OK)}
 
 

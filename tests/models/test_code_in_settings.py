@@ -58,7 +58,7 @@ def free_text_settings(node: Node) -> Iterator[str]:
 
 
 def test_every_string_setting_is_classified_as_code_or_data() -> None:
-    code = {*CODE_SETTINGS, *(options for options in CODE_SETTINGS.values() if options)}
+    code = {*CODE_SETTINGS, *(path for options in CODE_SETTINGS.values() for path in options)}
     assert set(free_text_settings(inlined_schema(Config))) == DATA_SETTINGS | code
 
 
@@ -79,6 +79,11 @@ def test_every_string_setting_is_classified_as_code_or_data() -> None:
             "environment",
             {"factory": "a.b", "baselines": ["a.c"], "max_episode_length": 3},
             {"environment.factory": "a.b", "environment.baselines": ["a.c"]},
+        ),
+        (
+            "environment",
+            {"factory": "a.b", "test_options": {"of": "C"}, "max_episode_length": 3},
+            {"environment.factory": "a.b", "environment.test_options": {"of": "C"}},
         ),
     ],
 )

@@ -99,11 +99,12 @@ def held_out_measures(
 
     The metrics are ``avg_reward``, ``std_reward``, ``score`` and the mean of each episode metric.
 
-    The validation episodes are generated from the training data, with a seed of their own. The held-out data
-    is reserved for the final comparison with the baselines. That comparison needs fresh data: the best
-    checkpoint is chosen by its validation score, so that score overestimates its performance.
+    The validation episodes are generated from the training data or ``environment.validation_options``, with
+    a seed of their own. The held-out data is reserved for the final comparison with the baselines. That
+    comparison needs fresh data: the best checkpoint is chosen by its validation score, so that score
+    overestimates its performance.
     """
-    task = task_for(config)
+    task = task_for(config).variant(config.for_validation())
     metrics, score = task.score(policy, validation_episodes(config), selection_seed(config), champion)
     return {**metrics, "score": score}
 

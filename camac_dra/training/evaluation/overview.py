@@ -71,7 +71,7 @@ def preview(config: Config, policy: RequestPolicy, champion: Champion | None = N
 
     Return an empty dict if the time limit expires before the evaluation finishes.
     """
-    task = task_for(config)
+    task = task_for(config).variant(config.for_validation())
     episodes = task.curve_budget.episodes(config)
     with suppress(OutOfTimeError):
         metrics, score = task.score(policy, episodes, selection_seed(config), champion)

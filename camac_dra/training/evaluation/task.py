@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
@@ -38,6 +38,10 @@ class Task(ABC):
     config: Config
     curve_budget: ClassVar[CurveBudget] = THIRD_PARTY_BUDGET
     uses_champion: ClassVar[bool] = False
+
+    def variant(self, config: Config) -> Self:
+        """Return the same kind of task for ``config``, the validation or test variant of its own."""
+        return replace(self, config=config)
 
     # Training
 

@@ -340,6 +340,8 @@ _ADDED_SETTINGS = (
     "environment.process_timeout",
     "environment.score_metric",
     "environment.score_mode",
+    "environment.test_options",
+    "environment.validation_options",
     "model.bidding",
     "model.convolution",
     "training.agent_ids",

@@ -314,7 +314,7 @@ def _train(config: Config) -> dict[str, Any]:
         training = config.training
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
-        measures, _ = task_for(config.held_out()).score(policy, episodes, seed, isolated=True)
+        measures, _ = task_for(config).variant(config.held_out()).score(policy, episodes, seed, isolated=True)
     return {
         "status": status.value,
         "episodes": counters.episodes,

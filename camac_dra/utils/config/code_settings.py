@@ -8,17 +8,21 @@ from typing import Any
 from camac_dra.utils.config.config_loader import import_path
 from camac_dra.utils.schema import Config
 
-# Every setting that can name code by dotted path, mapped to the setting that holds the options for that code.
+# Every setting that can name code by dotted path, mapped to the settings that hold the options for that code.
 # The options matter because the code may import paths given in them.
-CODE_SETTINGS = {
-    "environment.factory": "environment.factory_options",
-    "environment.baselines": None,
-    "environment.reward_fn": None,
-    "environment.mechanism": None,
-    "coordination.conflict_resolver": None,
-    "environment.dynamics.kind": "environment.dynamics.options",
-    "model.type": "model.options",
-    "model.body": None,
+CODE_SETTINGS: dict[str, tuple[str, ...]] = {
+    "environment.factory": (
+        "environment.factory_options",
+        "environment.validation_options",
+        "environment.test_options",
+    ),
+    "environment.baselines": (),
+    "environment.reward_fn": (),
+    "environment.mechanism": (),
+    "coordination.conflict_resolver": (),
+    "environment.dynamics.kind": ("environment.dynamics.options",),
+    "model.type": ("model.options",),
+    "model.body": (),
 }
 
 
@@ -31,13 +35,14 @@ def find_code_settings(config: Config) -> dict[str, Any]:
     non-empty string.
     """
     settings = {}
-    for path, options in CODE_SETTINGS.items():
+    for path, companions in CODE_SETTINGS.items():
         value = config.value_at(path)
         value = import_path(value) if callable(value) else value
         if any("." in text or path == "environment.factory" for text in iter_strings(value)):
             settings[path] = value
-            if options is not None and any(iter_strings(config.value_at(options))):
-                settings[options] = config.value_at(options)
+            for options in companions:
+                if any(iter_strings(config.value_at(options))):
+                    settings[options] = config.value_at(options)
     return settings
 
 

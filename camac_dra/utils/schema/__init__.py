@@ -139,6 +139,10 @@ class Config(Section):
         """Return a copy of this configuration with the held-out environment that is used for evaluation."""
         return self.model_copy(update={"environment": self.environment.held_out()})
 
+    def for_validation(self) -> Config:
+        """Return a copy of this configuration with the environment on which checkpoints are scored."""
+        return self.model_copy(update={"environment": self.environment.for_validation()})
+
     def settle(self) -> dict[str, str]:
         """Fill in derived settings, and reset the settings that have no effect.
 

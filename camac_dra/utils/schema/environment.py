@@ -398,9 +398,9 @@ class EnvironmentConfig(ForeignProblem):
             )
 
     def held_out(self) -> EnvironmentConfig:
-        """Return the environment for evaluation, which uses the held-out days or traces if there are any."""
+        """Return the environment for evaluation, with its held-out days, traces or ``test_options``, if any."""
         if self.factory is not None:
-            return self
+            return self._with_options(self.test_options)
         changed: dict[str, Any] = {"dynamics": self.dynamics.held_out()}
         if (length := self.dynamics.evaluation_length) is not None:
             changed["max_episode_length"] = length

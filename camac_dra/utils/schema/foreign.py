@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from typing import Annotated, Any, Literal
+from collections.abc import Iterator, Mapping
+from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serializer
 
@@ -14,6 +14,8 @@ from camac_dra.utils.schema.conditions import If
 FOREIGN_SETTINGS = (
     "factory",
     "factory_options",
+    "validation_options",
+    "test_options",
     "baselines",
     "competitive",
     "metrics",
@@ -38,6 +40,12 @@ def _check_factory(name: str) -> str:
     return name
 
 
+def _overlay(base: Any, top: Any) -> Any:
+    if not isinstance(base, Mapping) or not isinstance(top, Mapping):
+        return top
+    return {**base, **{key: _overlay(base.get(key), value) for key, value in top.items()}}
+
+
 class ForeignProblem(Section):
     """The settings for a third-party environment.
 
@@ -55,6 +63,18 @@ class ForeignProblem(Section):
     )
     factory_options: dict[str, Any] = setting(
         dict, "These keyword arguments are passed to the factory.", If.FACTORY
+    )
+    validation_options: dict[str, Any] = setting(
+        dict,
+        "These arguments replace those of factory_options in validation, which chooses the best checkpoint. "
+        "Nested mappings are merged.",
+        If.FACTORY,
+    )
+    test_options: dict[str, Any] = setting(
+        dict,
+        "These arguments replace those of factory_options in the final comparison, evaluate and deploy. "
+        "Nested mappings are merged.",
+        If.FACTORY,
     )
     baselines: list[CodePath] = setting(
         list,
@@ -114,6 +134,19 @@ class ForeignProblem(Section):
     def observes_neighbours(self) -> bool:
         """Whether the agents of a third-party environment also observe their neighbours in the topology."""
         return self.factory is not None and self.value_at("observation_type") == "graph"
+
+    def for_validation(self) -> Self:
+        """Return the environment for validation, which has ``validation_options`` applied."""
+        return self._with_options(self.validation_options)
+
+    def _with_options(self, options: Mapping[str, Any]) -> Self:
+        """Return a copy that uses ``options`` over ``factory_options`` for every purpose."""
+        if not self.validation_options and not self.test_options:
+            return self
+        merged = _overlay(self.factory_options, options)
+        return self.model_copy(
+            update={"factory_options": merged, "validation_options": {}, "test_options": {}}
+        )
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
         """Yield (path, message) for each problem with the settings of a third-party environment.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Self
 
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, with_metric_score
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
@@ -13,12 +13,19 @@ if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion, CompetitiveComparison
+    from camac_dra.utils.schema import Config
 
 
 class CompetitiveTask(ThirdPartyTask):
     """Each side plays against random actions, and against the run's best policy so far."""
 
     uses_champion = True
+
+    def variant(self, config: Config) -> Self:
+        """Keep the game competitive with other options, without probing them."""
+        if config.environment.factory_options != self.config.environment.factory_options:
+            config = config.with_value("environment.competitive", True)
+        return super().variant(config)
 
     def check_summed_rewards(self, setting: str) -> None:
         """Reject ``setting``, because the sides' rewards would cancel out."""
@@ -70,7 +77,7 @@ class CompetitiveTask(ThirdPartyTask):
         from camac_dra.training.evaluation.competition import compare_sides
 
         self_play = super().compare(policy, heuristics, run, learning, background)
-        return compare_sides(self._trained(policy), self_play, self.config.environment)
+        return compare_sides(self._trained(policy), self_play, self._tested)
 
     def baselines(self) -> dict[str, Any]:
         """Add each side's return against random play to the metrics of the baselines."""
@@ -79,7 +86,7 @@ class CompetitiveTask(ThirdPartyTask):
         summary = super().baselines()
         training = self.config.training
         results = baselines_against_random(
-            self.config.environment, training.evaluation_episodes, training.evaluation_seed
+            self._tested, training.evaluation_episodes, training.evaluation_seed
         )
         for row in summary["rows"]:
             metrics = row["measures"] | side_metrics(results[row["name"]])

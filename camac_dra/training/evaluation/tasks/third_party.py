@@ -11,7 +11,7 @@ from camac_dra.training.evaluation.task import Task
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ class ThirdPartyTask(Task):
         training = self.config.training
         return compare_foreign(
             self._trained(policy),
-            self.config.environment,
+            self._tested,
             training.evaluation_episodes,
             training.evaluation_seed,
             with_starting_weights(policy),
@@ -116,9 +116,7 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.foreign import run_foreign_baselines
 
         training = self.config.training
-        results = run_foreign_baselines(
-            self.config.environment, training.evaluation_episodes, training.evaluation_seed
-        )
+        results = run_foreign_baselines(self._tested, training.evaluation_episodes, training.evaluation_seed)
         rows = [
             {"name": row.name, "measures": with_metric_score(row.means(), self.config.environment)}
             for row in results
@@ -133,7 +131,12 @@ class ThirdPartyTask(Task):
         """Render an episode in which ``policy`` controls all agents."""
         from camac_dra.training.evaluation.video import record_episode
 
-        return record_episode(policy, self.config.environment, self.config.training.evaluation_seed)
+        return record_episode(policy, self._tested, self.config.training.evaluation_seed)
+
+    @property
+    def _tested(self) -> EnvironmentConfig:
+        """The environment of the test episodes."""
+        return self.variant(self.config.held_out()).config.environment
 
     def _play(self, policy: JointPolicy, num_episodes: int, seed: int, *, isolated: bool) -> EpisodeReturns:
         from camac_dra.environment.foreign import ForeignFactory
