@@ -33,6 +33,7 @@ from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.modules import is_recurrent
+from camac_dra.rllib.third_party import env_creator
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
@@ -67,6 +68,12 @@ class _Arrays(AlgorithmConfig):
         """Return the configured learner class, extended so that parallel learners stay synchronised."""
         return with_synchronization(super().learner_class)
 
+    @property
+    def model_config(self) -> dict[str, Any]:
+        """Return RLlib's model settings, and whether a two-dimensional observation lists entities."""
+        rows = hasattr(self.env, "vectorized") or getattr(self.env, "shows_rows", False)
+        return {"shows_rows": rows, **super().model_config}
+
     def validate(self) -> None:
         """Reject settings that would have no effect or would leave a learner without data.
 
@@ -82,12 +89,14 @@ class _Arrays(AlgorithmConfig):
     def _unsupported_settings(self) -> Iterator[str]:
         name = type(self).__name__
         base_name = next(cls.__name__ for cls in type(self).__mro__ if cls.__module__.startswith("ray."))
-        if self.env is not None and not hasattr(self.env, "vectorized"):
+        vectorized = hasattr(self.env, "vectorized")
+        if self.env is not None and not vectorized and env_creator(self.env) is None:
             yield (
-                f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, such "
-                f"as RLlibEnvironment, got {self.env!r}. Use {base_name} for other environments"
+                f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, a "
+                f"MultiAgentEnv class, or a name from register_env, got {self.env!r}. Use {base_name} for "
+                "other environments"
             )
-        if method := _find_ignored_override(self.env):
+        if vectorized and (method := _find_ignored_override(self.env)):
             yield (
                 f"environment: {self.env.__name__}.{method} is never called with {name}. {name} runs only "
                 "the environment that vectorized(config, num_envs, seed) returns. Override the vectorized "

@@ -67,6 +67,8 @@ class PPOAuctions(PPOArrays):
         return ConflictsToBatch()
 
     def _unsupported_settings(self) -> Iterator[str]:
+        if self.env is not None and not hasattr(self.env, "vectorized"):
+            yield f"environment: PPOAuctions needs RLlibEnvironment, got {self.env!r}. Use PPOArrays instead"
         yield from super()._unsupported_settings()
         rollouts = self.rollouts_per_problem
         if rollouts < 2 or (self.num_envs_per_env_runner % rollouts and not self.in_evaluation):

@@ -138,7 +138,7 @@ def _filter_to_scalers(connector: env_to_module.MeanStdFilter) -> dict[str, Weig
         moments = RunningStat.from_state(state["running_stats"][0])
         mean = moments.mean if state["de_mean_to_zero"] else np.zeros(moments.shape)
         scale = 1.0 / (moments.std + SMALL_NUMBER) if state["de_std_to_one"] else np.ones(moments.shape)
-        scalers[agent] = {
+        scalers[str(agent)] = {
             "observation_scaler.mean": torch.tensor(mean, dtype=torch.float32).flatten(),
             "observation_scaler.scale": torch.tensor(scale, dtype=torch.float32).flatten(),
         }

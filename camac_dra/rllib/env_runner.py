@@ -6,6 +6,7 @@ Axes: T steps, B environments, N agents, n agents of a module.
 from __future__ import annotations
 
 import time
+from collections.abc import Hashable, Sequence
 from types import SimpleNamespace
 from typing import Any
 
@@ -40,6 +41,8 @@ from camac_dra.rllib.internals import (
     runner_seed,
     set_needs_reset,
 )
+from camac_dra.rllib.modules import MODULES
+from camac_dra.rllib.third_party import factory_of
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
@@ -84,8 +87,9 @@ class ArrayEnv:
 class ArrayEnvRunner(ReportingEnvRunner):
     """Env runner that samples `ArrayEpisodes` from a vector environment.
 
-    The environment class must provide ``vectorized(config, num_envs, seed)``. Modules, weights, state,
-    callbacks and metrics work as in RLlib's standard runner, with these exceptions:
+    It comes from the environment class's ``vectorized(config, num_envs, seed)``, or else consists of
+    instances of a ``MultiAgentEnv``. Modules, weights, state, callbacks and metrics work as in RLlib's
+    standard runner, with these exceptions:
 
     - No connectors are called.
     - Each agent keeps the same policy in every episode.
@@ -119,12 +123,18 @@ class ArrayEnvRunner(ReportingEnvRunner):
         self.env = ArrayEnv(core)
         self._credit = RewardCredit.of(core, self.config.gamma)
         set_needs_reset(self, True)
-        self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
+        self._modules = get_agent_modules(self.config, self._own_ids(core))  # (N,)
         context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
         self._run_callbacks("on_environment_created", env_context=context)
 
     def _make_core(self, settings: dict[str, Any], seed: int) -> VectorMultiAgentEnvironment:
-        return self.config.env.vectorized(settings, self.num_envs, seed)
+        if hasattr(self.config.env, "vectorized"):
+            return self.config.env.vectorized(settings, self.num_envs, seed)
+        return factory_of(self.config)(self.num_envs, seed)
+
+    def _own_ids(self, core: Any) -> Sequence[Hashable]:
+        """Return the agents' ids as ``policy_mapping_fn`` expects them; they need not be strings."""
+        return core.agent_ids if hasattr(self.config.env, "vectorized") else core.spaces.names
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""
@@ -147,7 +157,17 @@ class ArrayEnvRunner(ReportingEnvRunner):
         super().make_module()
         if self.module is not None and self.module.is_stateful():
             raise CapabilityError(RECURRENT_UNSUPPORTED)
+        masked = self.env is not None and getattr(getattr(self.env.core, "spaces", None), "masked", False)
         for network in self.module.values() if self.module is not None else ():
+            if (
+                masked
+                and not hasattr(self.config.env, "vectorized")
+                and type(network) not in MODULES.values()
+            ):
+                raise CapabilityError(
+                    f"rl_module_spec: {type(network).__name__} would not see the action masks in the "
+                    "observations. Build the policy with network_spec"
+                )
             network.eval()  # otherwise RLlib toggles every layer's mode at every step
 
     def _sample(

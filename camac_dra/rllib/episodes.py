@@ -5,7 +5,7 @@ Axes: T steps, B environments, N agents, D finished episodes.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -86,7 +86,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         """
 
 
-def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
+def get_agent_modules(config: Any, agents: Sequence[Hashable]) -> list[str]:
     """Return the ID of the RLModule that ``config.policy_mapping_fn`` assigns to each agent.
 
     Raises:

@@ -15,6 +15,7 @@ from ray.rllib.core.learner.training_data import TrainingData
 from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.policy.sample_batch import MultiAgentBatch
+from ray.tune import registry
 
 
 def custom_connectors(config: AlgorithmConfig) -> list[str]:
@@ -25,6 +26,13 @@ def custom_connectors(config: AlgorithmConfig) -> list[str]:
         "learner_connector": config._learner_connector,
     }
     return [name for name, factory in settings.items() if factory is not None]
+
+
+def registered_creator(name: str) -> Callable[..., Any] | None:
+    """Return the creator that ``register_env`` has stored under ``name``. Tune has no public getter."""
+    if not registry._global_registry.contains(registry.ENV_CREATOR, name):
+        return None
+    return registry._global_registry.get(registry.ENV_CREATOR, name)
 
 
 def connector_pipelines(runner: MultiAgentEnvRunner) -> tuple[Any, Any]:

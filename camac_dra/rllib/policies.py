@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
-from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME
+from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
@@ -35,15 +35,18 @@ from camac_dra.rllib.modules import (
     SoftActorCriticModule,
     network_config,
 )
-from camac_dra.rllib.wrappers import get_environment_config
+from camac_dra.rllib.third_party import factory_of
+from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
 from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
+from camac_dra.utils.schema.base import SCRIPT
 
 SHARINGS = (SHARED, "by_group", "per_agent")
 MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant
+MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 
 logger = logging.getLogger(__name__)
 
@@ -79,24 +82,29 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     separate statistics for each agent, so if the filter is used, each agent gets its own copy of its policy.
     An existing checkpoint is replaced.
 
+    A ``MultiAgentEnv`` of your own is stored as ``environment.factory``, and its ``env_config`` as the option
+    ``config``. Its ``max_episode_length`` is 10,000, or that of the longest recent episode if that is more.
+
     Raises:
         CapabilityError: a custom network, connector, env runner or environment would make the checkpoint act
             differently from the algorithm. Nothing is written.
         ConfigurationError: an agent's policy changes between episodes, or a setting cannot be saved.
         OutputError: ``path`` is not writable, or the disk is full.
     """
-    problem, connectors = _inspect_env_runner(algorithm)
-    mapping = _constant_mapping(algorithm.config, problem.agent_ids)
+    environment, connectors = _inspect_env_runner(algorithm)
+    mapping = _constant_mapping(algorithm.config, environment.own_ids)
     modules = _trained_modules(algorithm, mapping)
-    team = _with_policies(PolicyMapping.of(VectorEnvironment(problem)), mapping)
+    first = next(iter(modules.values()))
+    team = replace(_with_policies(environment.team, mapping), rows=first.model_config.get("shows_rows", True))
     weights = {name: _acting_weights(module, team, connectors) for name, module in modules.items()}
     if connectors.scalers:
         pairs = zip(team.agent_ids, mapping, strict=True)
         weights = {agent: weights[name] | connectors.scalers[agent] for agent, name in pairs}
         team = _with_policies(team, list(team.agent_ids))
-    first = next(iter(modules.values()))
+    problem = environment.problem
+    section = _third_party_section(algorithm) if problem is None else problem.model_dump(exclude_unset=True)
     config = _make_checkpoint_config(
-        problem, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
+        section, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
     )
     if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
         config = config.with_value("training.seed", int(algorithm.config.seed))
@@ -112,7 +120,8 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         env_steps=int(steps),
     )
     write_checkpoint(path, checkpoint, replace=True)
-    for setting in unimportable_functions(config):
+    in_script = (config.environment.factory or "").startswith(SCRIPT)
+    for setting in [*unimportable_functions(config), *["environment.factory"] * in_script]:
         remedy = (
             f"Move the function to an importable module. Then pass --{setting} MODULE.FUNCTION to the "
             "'evaluate' and 'deploy' commands"
@@ -120,8 +129,19 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         logger.warning("%s: the function set as %s cannot be imported. %s", path, setting, remedy)
 
 
-def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
-    """Return the environment settings and connectors of one of the env runners that collect samples."""
+def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:
+    """Return the ``environment`` section that creates a user's ``MultiAgentEnv``."""
+    factory = factory_of(algorithm.config)
+    longest = algorithm.metrics.peek((ENV_RUNNER_RESULTS, EPISODE_LEN_MAX), default=0)
+    return {
+        "factory": str(factory.path),
+        "factory_options": factory.options,
+        "max_episode_length": int(max(MIN_EPISODE_LIMIT, longest)),
+    }
+
+
+def _inspect_env_runner(algorithm: Algorithm) -> tuple[TrainedEnvironment, Connectors]:
+    """Return the environment and connectors of one of the env runners that collect samples."""
     group = algorithm.env_runner_group
     if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner, AuctionEnvRunner):
         raise CapabilityError(
@@ -129,9 +149,9 @@ def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connec
             f"{group.env_runner_cls.__name__}. Instead, {USE_RLLIB}"
         )
 
-    def inspect(runner: Any) -> tuple[EnvironmentConfig, Connectors] | CapabilityError:
+    def inspect(runner: Any) -> tuple[TrainedEnvironment, Connectors] | CapabilityError:
         try:
-            return get_environment_config(runner), inspect_connectors(runner)
+            return inspect_environment(runner), inspect_connectors(runner)
         except CapabilityError as error:  # RLlib would terminate a remote runner that raises
             return error
 
@@ -142,7 +162,7 @@ def _inspect_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connec
     return answer
 
 
-def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
+def _constant_mapping(config: Any, agents: Sequence[Hashable]) -> list[str]:
     """Return the ID of each agent's RLModule (N,), after checking that it stays the same across episodes."""
     mapping = get_agent_modules(config, agents)
     for _ in range(MAPPING_TRIALS):
@@ -216,7 +236,7 @@ def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) ->
     return with_normalized_actions(actor, weights, team.action_space)
 
 
-def _make_checkpoint_config(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Config:
+def _make_checkpoint_config(section: dict[str, Any], module: Any, *, scales: bool) -> Config:
     """Return a checkpoint configuration that describes this module's network."""
     network = dict(module.model_config[NETWORK])
     if isinstance(module, SoftActorCriticModule):
@@ -228,9 +248,7 @@ def _make_checkpoint_config(problem: EnvironmentConfig, module: Any, *, scales: 
         training |= {"trainer": "rllib", "algorithm": "DQN"}
     if isinstance(module, BidderModule):
         training |= {"trainer": "rllib", "algorithm": AUCTION_PPO}
-    settings = {
-        "environment": problem.model_dump(exclude_unset=True),
-        "model": network,
-        "training": training,
-    }
-    return build_config(settings)
+    if section.get("factory") is not None:  # the networks got neither ids nor convolutions
+        network["convolution"] = False
+        training["agent_ids"] = False
+    return build_config({"environment": section, "model": network, "training": training})

@@ -8,7 +8,8 @@ the environment is run for a few steps.
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator, Sequence
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -16,35 +17,72 @@ from gymnasium import Wrapper
 from gymnasium.wrappers import OrderEnforcing
 
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
+from camac_dra.environment.foreign import ForeignVectorEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.connectors import USE_RLLIB
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.utils.errors import CapabilityError
+from camac_dra.rllib.third_party import differently_flattened, env_creator
+from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 
 MAX_TRIAL_STEPS = 32
 
 
-def get_environment_config(runner: Any) -> EnvironmentConfig:
-    """Return the settings of an env runner's environment, including its conflict resolution mechanism.
+@dataclass(frozen=True)
+class TrainedEnvironment:
+    """What a checkpoint needs to know about an env runner's environment."""
+
+    team: PolicyMapping  # with one shared policy
+    own_ids: Sequence[Hashable]  # the agents' ids as the environment gives them
+    problem: EnvironmentConfig | None  # with its conflict resolution; None for a third-party environment
+
+
+def inspect_environment(runner: Any) -> TrainedEnvironment:
+    """Describe an env runner's environment.
 
     Raises:
-        CapabilityError: the environment is not an `RLlibEnvironment`, or a custom wrapper or subclass
-            modifies its observations or actions.
+        CapabilityError: a checkpoint could not create the environment, or would get other observations from
+            it or send it other actions.
     """
     arrays = isinstance(runner, ArrayEnvRunner)
     env = runner.env.core if arrays else runner.env.unwrapped.envs[0]
     core = env if arrays else getattr(env.unwrapped, "core", None)
+    if isinstance(core, VectorEnvironment):
+        _check_unmodified(env, core, arrays)
+        return TrainedEnvironment(
+            PolicyMapping.of(VectorEnvironment(core.config)), core.agent_ids, core.config
+        )
+    if env_creator(runner.config.env) is None or (arrays and hasattr(runner.config.env, "vectorized")):
+        raise CapabilityError(
+            "environment: checkpoints support only RLlibEnvironment, other MultiAgentEnv classes without a "
+            f"vectorized method, and names from register_env, got {runner.config.env!r}. Instead, {USE_RLLIB}"
+        )
+    if not arrays:
+        core = _as_third_party(env)
+    return TrainedEnvironment(PolicyMapping.of(core), core.spaces.names, None)
+
+
+def _as_third_party(env: Any) -> ForeignVectorEnvironment:
+    """Wrap an environment of RLlib's own env runner, to read its agents and spaces."""
+    try:
+        core = ForeignVectorEnvironment(lambda: env)
+    except ConfigurationError as error:
+        raise CapabilityError(f"environment: {error}. Instead, {USE_RLLIB}") from error
+    if (agent := differently_flattened(core.spaces)) is not None:
+        raise CapabilityError(
+            f"environment: a checkpoint would pad or order the observations of {agent!r} otherwise than in "
+            f"training. Train with PPOArrays, or {USE_RLLIB}"
+        )
+    return core
+
+
+def _check_unmodified(env: Any, core: VectorEnvironment, arrays: bool) -> None:
     custom = [cls.__name__ for cls in _custom_classes(env, core)]
     names = " wrapping ".join(custom)
-    if not isinstance(core, VectorEnvironment):
-        raise CapabilityError(
-            f"environment: checkpoints support only RLlibEnvironment and its subclasses, got {names}. "
-            f"Instead, {USE_RLLIB}"
-        )
     if not custom:
-        return core.config
+        return
     try:
         changed = next(_find_modifications(copy.deepcopy(env), arrays), None)
     except Exception as error:  # a custom class can raise anything
@@ -58,7 +96,6 @@ def get_environment_config(runner: Any) -> EnvironmentConfig:
             f"environment: {names} modifies the {changed}. A checkpoint stores only the environment's "
             f"settings, so this modification would be lost. Train without it, or {USE_RLLIB}"
         )
-    return core.config
 
 
 def _custom_classes(env: Any, core: Any) -> list[type]:
@@ -68,7 +105,7 @@ def _custom_classes(env: Any, core: Any) -> list[type]:
         classes.append(type(env))
         env = env.env
     classes += [type(env), type(core)]
-    built_in = (OrderEnforcing, RLlibEnvironment, VectorEnvironment, type(None))
+    built_in = (OrderEnforcing, RLlibEnvironment, VectorEnvironment)
     return [cls for cls in dict.fromkeys(classes) if cls not in built_in]
 
 

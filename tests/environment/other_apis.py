@@ -179,3 +179,24 @@ class Favour(Parallel):
         if self.time == 1:
             return {"agent_0": -1.0 * actions["agent_0"], "agent_1": 3.0 * actions["agent_0"]}, ["agent_0"]
         return {"agent_1": 1.0}, ["agent_1"]
+
+
+class Keyed(gymnasium.Env):
+    """Dicts keyed by agent, and one reward and truncation flag. "left" terminates in step 1 of 2."""
+
+    observation_space = action_space = spaces.Dict(left=spaces.Discrete(2), right=spaces.Discrete(2))
+
+    def __init__(self, config=None):
+        self.config = config
+
+    def reset(self, *, seed=None, options=None):
+        self.actions = []
+        return {"left": 0, "right": 0}, {"action_mask": {"left": np.int8([0, 1])}}
+
+    def step(self, action):
+        self.actions.append(action)
+        return {"left": 1, "right": 1}, 6.0, {"left": True, "right": False}, len(self.actions) == 2, {}
+
+
+def make_keyed(config):
+    return Keyed(config)

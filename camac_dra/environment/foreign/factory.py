@@ -17,7 +17,13 @@ from packaging.requirements import Requirement
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
-from camac_dra.environment.foreign.env_context import Placement, call_factory, current_placement
+from camac_dra.environment.foreign.env_context import (
+    CONFIG,
+    Placement,
+    call_factory,
+    current_placement,
+    is_multi_agent_class,
+)
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.instance import Recipe
 from camac_dra.environment.foreign.pool import InstancePool
@@ -175,9 +181,11 @@ class ForeignFactory:
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
             suspect = "the id, and " * isinstance(error, gymnasium.error.UnregisteredEnv)
+            flat = is_multi_agent_class(factory) and self.options and CONFIG not in self.options
+            hint = f". RLlib's settings belong under its key {CONFIG}" if flat else ""
             raise ConfigurationError(
                 f"{SETTING}: {self.path}({listed}) raised {type(error).__name__}: {str(error).rstrip('.?')}. "
-                f"Check {suspect}the arguments in environment.factory_options"
+                f"Check {suspect}the arguments in environment.factory_options{hint}"
             ) from error
 
     def _load(self) -> Callable[..., Any]:

@@ -53,9 +53,8 @@ class CommonSpaces:
     agent's own space.
 
     Masks: discrete actions can be temporarily invalid. An environment reports the valid actions in an
-    ``action_mask`` entry, either in an agent's infos or in a Dict observation with the keys ``observation``
-    and ``action_mask``. The mask is not included in the common observation. An agent without a mask can take
-    any action of its own space.
+    ``action_mask`` entry, either in an agent's infos or in a Dict observation. The mask is not included in
+    the common observation. An agent without a mask can take any action of its own space.
 
     Attributes:
         names: the agents' names.
@@ -86,9 +85,12 @@ class CommonSpaces:
         self.names = list(names)
         self.own_observations = list(observations)
         self.own_actions = list(actions)
-        self.masked = any(isinstance(space, spaces.Dict) and MASK in space.spaces for space in observations)
-        plain = _strip_masks(names, observations, actions) if self.masked else list(observations)
-        self._set_observations(names, plain)
+        self.masked = any(map(_has_mask, observations))
+        for name, space, action in zip(names, observations, actions, strict=True):
+            if _has_mask(space):
+                _check_mask_space(name, space, action)
+        self._keys, plain = zip(*map(without_mask, observations), strict=True)
+        self._set_observations(names, list(plain))
         self._set_actions(names, list(actions))
         self.keeps_observations = not self.masked and self._to_flatten is None
 
@@ -129,8 +131,8 @@ class CommonSpaces:
         This lets the caller check the observations of all agents at once afterwards.
         """
         name = self.names[index]
-        if self.masked:
-            value = get_observation_part(name, value, OBSERVATION)
+        if (key := self._keys[index]) is not None:
+            value = get_observation_part(name, value, key)
         if self._to_flatten is not None:
             row[: self._sizes[index]] = flatten_observation(name, self._to_flatten[index], value)
         elif row.dtype == np.uint8:
@@ -290,19 +292,25 @@ def component_masks(mask: Any) -> list[np.ndarray]:
     return [np.asarray(mask)]
 
 
-def _strip_masks(
-    names: Sequence[Hashable], agent_spaces: Sequence[Space], actions: Sequence[Space]
-) -> list[Space]:
-    """Return each agent's observation space without its ``action_mask`` entry.
+def _has_mask(space: Space) -> bool:
+    return isinstance(space, spaces.Dict) and MASK in space.spaces
 
-    An error is raised if an agent has no such entry, or if its mask does not fit its action space.
+
+def without_mask(space: Any) -> tuple[str | None, Space]:
+    """Return the key and the space of the part of an observation that is not its ``action_mask``.
+
+    The key is None if there is no mask, or if there are several other entries. Those then form a Dict.
     """
-    for name, space, action in zip(names, agent_spaces, actions, strict=True):
-        parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
-        if set(parts) != {OBSERVATION, MASK}:
-            raise ConfigurationError(
-                f"the observation space of {name!r} must be a Dict with exactly the keys {OBSERVATION!r} and "
-                f"{MASK!r}, got {space}. All agents need this format when any agent uses an action mask"
-            )
-        possible_actions(name, action, {MASK: parts[MASK].sample()})  # raises on a mismatch
-    return [space[OBSERVATION] for space in agent_spaces]  # type: ignore[index]
+    if not _has_mask(space):
+        return None, space
+    parts = [(key, part) for key, part in space.spaces.items() if key != MASK]
+    return parts[0] if len(parts) == 1 else (None, spaces.Dict(parts))
+
+
+def _check_mask_space(name: Hashable, space: Any, action: Space) -> None:
+    if len(space.spaces) < 2:
+        raise ConfigurationError(
+            f"the observation space of {name!r} must have an entry such as {OBSERVATION!r} beside {MASK!r}, "
+            f"got {space}"
+        )
+    possible_actions(name, action, {MASK: space[MASK].sample()})  # raises on a mismatch

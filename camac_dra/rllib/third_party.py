@@ -1,0 +1,71 @@
+"""A user's ``MultiAgentEnv`` in an RLlib configuration, as a third-party environment of this project."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Callable, Hashable
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+from ray.rllib.utils.numpy import flatten_inputs_to_1d_tensor
+from ray.rllib.utils.spaces.space_utils import get_base_struct_from_space
+
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign.env_context import CONFIG, is_multi_agent_class
+from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
+from camac_dra.rllib.internals import registered_creator
+from camac_dra.utils.config.config_loader import UNIMPORTABLE, ScriptPath, import_path
+from camac_dra.utils.schema.base import SCRIPT
+
+ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
+
+
+def env_creator(env: Any) -> Callable[..., Any] | None:
+    """Return the ``MultiAgentEnv`` class or the registered creator that ``config.env`` stands for, if any."""
+    if isinstance(env, str):
+        return registered_creator(env)
+    return env if is_multi_agent_class(env) else None
+
+
+def factory_of(config: Any) -> ForeignFactory:
+    """Return the factory of an RLlib configuration whose environment has an `env_creator`.
+
+    Its path starts with ``__main__`` if other processes cannot import the creator.
+    """
+    creator = env_creator(config.env)
+    assert creator is not None
+    path = import_path(creator)
+    if path.startswith(UNIMPORTABLE):
+        name = re.sub(r"\W", "", getattr(creator, "__name__", "creator"))
+        path = _assigned_path(creator) or f"{SCRIPT}{name}"
+    return ForeignFactory(ScriptPath.of(path, creator), {CONFIG: dict(config.env_config)})
+
+
+def _assigned_path(creator: Callable[..., Any]) -> str | None:
+    """Return where a module has stored a creator, such as a class from ``make_multi_agent``."""
+    paths = [  # a module comes after those that it has imported
+        f"{module_name}.{name}"
+        for module_name, module in list(sys.modules.items())
+        for name, value in list(getattr(module, "__dict__", {}).items())
+        if value is creator
+    ]
+    return min(paths, key=lambda path: (path.startswith("__"), not path.startswith("ray.")), default=None)
+
+
+def differently_flattened(common: CommonSpaces) -> Hashable | None:
+    """Return an agent whose observations RLlib's own env runner arranges otherwise than ``common``."""
+    row = np.zeros(common.observation.shape, common.observation.dtype)
+    for index, (name, space) in enumerate(zip(common.names, common.own_observations, strict=True)):
+        key, features = without_mask(space)
+        for _ in range(ORDER_TRIALS):
+            observation = space.sample()
+            common.fill(row, index, observation)
+            value = observation if key is None else observation[key]
+            if not isinstance(features, spaces.Box):
+                structure = get_base_struct_from_space(space if key is None else features)
+                value = flatten_inputs_to_1d_tensor(value, structure, batch_axis=False)
+            if np.size(value) != row.size or not np.allclose(np.ravel(value), row.ravel()):
+                return name
+    return None

@@ -1,0 +1,276 @@
+"""RLlib's MultiAgentEnv, and Gymnasium environments with Dicts keyed by agent, as vector environments."""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+from functools import partial
+
+import gymnasium
+import numpy as np
+import pytest
+from gymnasium import spaces
+from ray.rllib.env.env_context import EnvContext
+from ray.rllib.env.multi_agent_env import MultiAgentEnv
+
+from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, gymnasium_envs
+from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.training.rollout.credit import RewardCredit
+from camac_dra.utils.errors import ConfigurationError
+from tests.environment import rllib_apis
+from tests.environment.other_apis import Keyed, make_keyed
+from tests.environment.rllib_apis import TWO, Scripted
+
+APIS = "tests.environment.rllib_apis"
+END = {"__all__": True}
+GO_ON = {"__all__": False}
+
+
+def play(*steps, first="abc"):
+    """Return the simulator and the results of one scripted episode."""
+    simulator = Scripted({"first": first, "steps": steps})
+    env = ForeignVectorEnvironment(lambda: simulator, autoreset=False, max_steps=10)
+    env.reset()
+    results = []
+    while env.present.any():
+        results.append(env.step(np.zeros((1, 3), int)))
+    return simulator, results
+
+
+# The configuration
+
+
+@pytest.mark.parametrize(
+    ("name", "options"),
+    [
+        ("Scripted", {}),
+        ("Scripted", {"config": {"size": 3}}),
+        ("Scripted", {"env_config": {"size": 3}}),
+        ("make_scripted", {}),
+        ("make_scripted", {"config": {"size": 3}}),
+        ("make_indirectly", {}),
+        ("make_indirectly", {"settings": {"size": 3}}),
+        ("make_by_worker", {"config": {"size": 3}}),
+    ],
+)
+def test_class_or_creator_gets_an_env_context(name, options):
+    factory = ForeignFactory(f"{APIS}.{name}", options, placement=Placement(2, 4, 1))
+    context = pickle.loads(pickle.dumps(factory.make))().config
+    assert isinstance(context, EnvContext)
+    assert context == next(iter(options.values()), {})
+    assert (context.worker_index, context.num_workers, context.vector_index) == (2, 4, 1)
+
+
+@pytest.mark.parametrize(("autoreset", "indices"), [(True, [0, 1, 2]), (False, [0, 0, 0])])
+def test_training_numbers_its_instances_and_evaluation_does_not(autoreset, indices, tmp_path):
+    with in_worker(2, 3):
+        factory = ForeignFactory(f"{APIS}.Matching", {"config": {"log": str(tmp_path)}})
+        env = factory(3, 0, autoreset=autoreset)
+    env.reset()
+    env.step(np.zeros((3, 2), int))
+    assert {path.name for path in tmp_path.iterdir()} == {f"[2, {index}, 3]" for index in indices}
+
+
+@pytest.mark.parametrize("options", [{}, {"config": {"size": 3}}])
+def test_other_factories_get_their_config_unchanged_and_are_called_once(options):
+    received = []
+
+    def factory(config=None):
+        received.append(config)
+        return Keyed()
+
+    call_factory(factory, options, Placement())
+    assert received == [options.get("config")]
+    assert not isinstance(received[0], EnvContext)
+
+
+def test_factory_that_only_uses_rllib_inside_gets_its_config_unchanged():
+    def factory(config=None):
+        Scripted({})
+        return Keyed(config)
+
+    assert call_factory(factory, {}, Placement()).config is None
+
+
+def test_rllib_class_may_take_keyword_arguments():
+    class Sized(MultiAgentEnv):
+        def __init__(self, size=5, colour=None):
+            self.size = size
+
+    assert [call_factory(Sized, options, Placement()).size for options in ({}, {"size": 2})] == [5, 2]
+
+
+def test_error_of_a_creator_is_not_hidden_by_the_search_for_its_convention():
+    def creator(config):
+        return rllib_apis.make_scripted({"file": config["files"][config.worker_index]})
+
+    with pytest.raises(IndexError, match="out of range"):
+        call_factory(creator, {"config": {"files": []}}, Placement())
+
+
+def test_settings_outside_config_are_pointed_out():
+    with pytest.raises(ConfigurationError, match=r"'size'.* belong under its key config"):
+        ForeignFactory(f"{APIS}.Scripted", {"size": 3}).make()
+
+
+@pytest.mark.slow
+def test_other_environments_do_not_import_ray():
+    code = (
+        "import sys; from camac_dra.environment.foreign import ForeignFactory;"
+        f"ForeignFactory('{make_keyed.__module__}.make_keyed', dict(config=dict(size=1)))(2, 0).reset();"
+        "assert 'ray' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
+
+
+# Agents and spaces
+
+
+def with_attributes(**attributes):
+    def make():
+        env = MultiAgentEnv.__new__(MultiAgentEnv)
+        vars(env).update(attributes)
+        env.__init__()
+        return env
+
+    return ForeignVectorEnvironment(make)
+
+
+BY_AGENT = {"x": TWO, "y": spaces.Discrete(3)}
+SHARED = {"observation_space": TWO, "action_space": TWO}
+
+
+@pytest.mark.parametrize(
+    ("attributes", "names"),
+    [
+        ({"observation_spaces": BY_AGENT, "action_spaces": BY_AGENT}, ["x", "y"]),
+        ({"agents": ["y"], "observation_spaces": BY_AGENT, "action_spaces": BY_AGENT}, ["y", "x"]),
+        ({"observation_space": spaces.Dict(BY_AGENT), "action_space": spaces.Dict(BY_AGENT)}, ["x", "y"]),
+        ({"possible_agents": [(0, 1), 7], **SHARED}, [(0, 1), 7]),
+        ({"agents": ["y", "x"], **SHARED}, ["y", "x"]),
+        ({"_agent_ids": {f"n{i}" for i in range(12)}, **SHARED}, [f"n{i}" for i in range(12)]),
+    ],
+)
+def test_agents_are_found_in_any_of_rllibs_attributes(attributes, names):
+    assert with_attributes(**attributes).spaces.names == names
+
+
+@pytest.mark.parametrize(
+    ("attributes", "message"),
+    [
+        (SHARED, "lists no agents. Set possible_agents"),
+        (
+            {"agents": ["x"], "action_space": TWO},
+            "observation space of 'x' must be a Gymnasium space, got None",
+        ),
+        ({"agents": ["z"], "observation_spaces": BY_AGENT, "action_space": TWO}, "observation space of 'z'"),
+    ],
+)
+def test_missing_agents_and_spaces_are_refused(attributes, message):
+    with pytest.raises(ConfigurationError, match=message):
+        with_attributes(**attributes)
+
+
+def test_mask_may_stand_beside_any_entries_and_only_for_some_agents():
+    mask = spaces.Box(0.0, 1.0, (2,))
+    own = [spaces.Dict(action_mask=mask, obs=TWO), spaces.Dict(action_mask=mask, p=TWO, q=TWO), TWO]
+    common = CommonSpaces("abc", own, [TWO] * 3)
+    observations = [{"action_mask": [0, 1], "obs": 1}, {"action_mask": [1, 0], "p": 0, "q": 1}, 0]
+    rows = np.zeros((3, 4), np.float32)
+    for index, observation in enumerate(observations):
+        common.write(rows[index], index, observation)
+    assert rows.tolist() == [[0, 1, 0, 0], [1, 0, 0, 1], [1, 0, 0, 0]]
+    assert [common.mask_of(i, o, {}).tolist() for i, o in enumerate(observations)] == [[0, 1], [1, 0], [1, 1]]
+
+
+# Episodes
+
+
+def test_observed_agents_act_until_they_are_done():
+    simulator, results = play(
+        ("ab", {"a": 1, "b": 1}, {"a": True, **GO_ON}, {}),
+        ("abc", {"b": 1}, GO_ON, {}),
+        ("bc", {"b": 1, "c": 1}, GO_ON, END),
+        first="ab",
+    )
+    assert simulator.acted == ["ab", "b", "bc"]
+    assert [result.terminated[0].tolist() for result in results] == [[1, 0, 0], [0, 0, 0], [0, 0, 0]]
+    assert [bool(result.truncated[0]) for result in results] == [False, False, True]
+
+
+@pytest.mark.parametrize(("first", "flags"), [("ab", {}), ("abc", GO_ON)])
+def test_episode_ends_when_all_agents_are_done(first, flags):
+    simulator, _ = play(("", {}, {**dict.fromkeys(first, True), **flags}, {}), first=first)
+    assert simulator.acted == [first]
+
+
+def test_steps_without_actors_are_skipped_and_their_rewards_count():
+    simulator, results = play(
+        ("a", {"b": 1}, GO_ON, {}),
+        ("", {"a": 2}, {"a": True, **GO_ON}, {}),
+        ("", {"b": 4}, GO_ON, {}),
+        ("b", {"b": 8}, GO_ON, {}),
+        ("", {}, END, {}),
+        first="",
+    )
+    assert simulator.acted == ["", "a", "", "", "b"]
+    assert [result.rewards[0].tolist() for result in results] == [[2, 13, 0], [0, 0, 0]]
+
+
+def test_environment_in_which_nobody_acts_again_is_stopped(monkeypatch):
+    monkeypatch.setattr(gymnasium_envs, "MAX_IDLE_STEPS", 50)
+    with pytest.raises(ConfigurationError, match=r"no agent got an observation in 50 steps.*'__all__'"):
+        play(("", {}, GO_ON, {}))
+
+
+def test_turns_are_discounted_per_own_move_and_rewards_while_waiting_count():
+    steps = [("b", {}, {}, {}), ("c", {"a": 1}, {}, {}), ("a", {"a": 2}, {}, {}), ("", {"b": -4}, END, {})]
+    _, results = play(*steps, first="a")
+    rewards, terminated, active, done = (
+        np.stack([getattr(result, name) for result in results])
+        for name in ("rewards", "terminated", "active", "done")
+    )
+    credit = RewardCredit(ForeignVectorEnvironment(partial(Scripted, {})), gamma=0.5)
+    assert credit.assign({}, rewards, terminated, active, done, results[-1].present) is None
+    assert rewards[active].tolist() == [3, -4, 0, 0]
+    assert terminated[active].tolist() == [False, True, True, True]
+
+
+def test_baseline_sees_the_environment_and_its_common_infos():
+    env = ForeignVectorEnvironment(partial(Scripted, {"steps": [("a", {"a": 0}, {}, {})], "first": "a"}))
+    env.reset()
+    env.step(np.zeros((1, 3), int))
+    seen = env.call_baseline("rule", lambda env, _, infos: (env.unwrapped.acted, infos))
+    assert seen == (["a"], {"__common__": {"time": 1}})
+
+
+@pytest.mark.parametrize(
+    ("step", "message"),
+    [
+        (("az", {"a": 0}, {}, {}), "'z', which is not in possible_agents"),
+        (("a", {"A": 1}, {}, {}), "no entry for agent 'a'. They contain the unknown key 'A'"),
+        (("a", {"a": np.nan}, {}, {}), "reward of 'a' must be one finite"),
+        (("a", [1, 2], {}, {}), "rewards must be a dict keyed by agent"),
+        (("a", {"a": 0}, {}), r"Scripted.step\(\) must return .* got 4 values"),
+    ],
+)
+def test_invalid_results_are_reported(step, message):
+    with pytest.raises(ConfigurationError, match=message):
+        play(step, first="a")
+
+
+# Gymnasium
+
+
+@pytest.mark.parametrize("wrap", [lambda env: env, gymnasium.wrappers.PassiveEnvChecker])
+def test_gymnasium_dicts_have_a_team_reward_masks_and_complete_actions(wrap):
+    simulator = Keyed()
+    env = ForeignVectorEnvironment(lambda: wrap(simulator), autoreset=False)
+    env.reset()
+    assert env.action_masks.tolist() == [[[False, True], [True, True]]]
+    first, second = (env.step(np.ones((1, 2), int)) for _ in range(2))
+    assert simulator.actions == [{"left": 1, "right": 1}, {"left": 0, "right": 1}]
+    assert (first.rewards.tolist(), second.rewards.tolist()) == ([[3, 3]], [[0, 6]])
+    assert second.truncated.all()

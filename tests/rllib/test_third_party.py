@@ -1,0 +1,237 @@
+"""Users' MultiAgentEnv classes: RLlib's examples with both trainers, and RLlib scripts that move over."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import spaces
+from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.algorithms.ppo import PPOConfig
+from ray.rllib.connectors.env_to_module import FlattenObservations, MeanStdFilter
+from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole
+from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
+from ray.tune import register_env
+
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.models import load_policy
+from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, network_spec, save_policies
+from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.third_party import differently_flattened
+from camac_dra.run import main
+from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from tests.environment.rllib_apis import TWO, Matching
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+]
+CLASSES = "ray.rllib.examples.envs.classes"
+CART_POLE = f"{CLASSES}.multi_agent.MultiAgentCartPole"
+TWO_STEP = f"{CLASSES}.multi_agent.two_step_game.TwoStepGame"
+MATCHING = "tests.environment.rllib_apis.Matching"
+PAIR = {"num_agents": 2}
+EXAMPLES: dict[str, dict[str, Any] | None] = {  # the config, or None to leave it out
+    CART_POLE: PAIR,
+    f"{CLASSES}.multi_agent.MultiAgentMountainCar": PAIR,
+    f"{CLASSES}.multi_agent.MultiAgentPendulum": PAIR,
+    f"{CLASSES}.multi_agent.MultiAgentStatelessCartPole": PAIR,
+    f"{CLASSES}.multi_agent.MultiAgentCartPoleWithDictObservationSpace": PAIR,
+    TWO_STEP: None,
+    f"{CLASSES}.multi_agent.double_row_corridor_env.DoubleRowCorridorEnv": None,
+    f"{CLASSES}.multi_agent.tic_tac_toe.TicTacToe": None,
+    f"{CLASSES}.multi_agent.guess_the_number_game.GuessTheNumberGame": None,
+    f"{CLASSES}.multi_agent.rock_paper_scissors.RockPaperScissors": None,
+    f"{CLASSES}.multi_agent.pettingzoo_chess.MultiAgentChess": None,
+    f"{CLASSES}.multi_agent.pettingzoo_connect4.MultiAgentConnect4": None,
+    f"{CLASSES}.cartpole_crashing.MultiAgentCartPoleCrashing": {**PAIR, "p_crash": 0.0},
+    f"{CLASSES}.random_env.RandomMultiAgentEnv": PAIR,
+    "ray.rllib.examples.envs.custom_env_render_method.MultiAgentCustomRenderedCorridorEnv": PAIR,
+    "camac_dra.rllib.RLlibEnvironment": {"num_agents": 3, "max_episode_length": 5},
+}
+WITH_TUPLE_ACTIONS = [
+    f"{CLASSES}.multi_agent.MultiAgentNestedSpaceRepeatAfterMeEnv",
+    f"{CLASSES}.multi_agent.two_step_game.TwoStepGameWithGroupedAgents",
+    f"{CLASSES}.six_room_env.HierarchicalSixRoomEnv",
+]
+BRIEFLY = (
+    "--environment.max_episode_length 6 --training.num_episodes 4 --training.total_envs 2 "
+    "--training.fragment_length 12 --training.evaluation_episodes 2 --model.hidden_sizes [8]"
+)
+Build = Callable[[AlgorithmConfig], Algorithm]
+
+
+def train(folder: Path, factory: str, config: dict[str, Any] | None, flags: str) -> int:
+    options = json.dumps({} if config is None else {"config": config})
+    arguments = ["--environment.factory", factory, "--environment.factory_options", options]
+    arguments += ["--training.output_dir", str(folder), "--training.name", "run"]
+    return main([*arguments, "--training.report", "false", *flags.split()])
+
+
+def rewards(folder: Path) -> list[float]:
+    """Return the team's mean return in each row of a run's comparison."""
+    return [row["reward"] for row in json.loads((folder / "run" / "comparison.json").read_text())["rows"]]
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+@pytest.mark.parametrize("factory", EXAMPLES, ids=lambda path: path.rpartition(".")[2])
+def test_example_trains(factory: str, trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
+    assert train(tmp_path, factory, EXAMPLES[factory], f"{BRIEFLY} --training.trainer {trainer}") == 0
+    assert np.isfinite(rewards(tmp_path)).all()
+
+
+@pytest.mark.parametrize("factory", WITH_TUPLE_ACTIONS, ids=lambda path: path.rpartition(".")[2])
+def test_example_with_tuple_actions_is_refused(factory: str, tmp_path: Path, capsys: Any) -> None:
+    assert train(tmp_path, factory, None, BRIEFLY) == 2
+    assert "must be Discrete, MultiDiscrete or Box, got Tuple(" in " ".join(capsys.readouterr().err.split())
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+@pytest.mark.parametrize(
+    ("factory", "flags", "least"),
+    [
+        (CART_POLE, "--environment.max_episode_length 100 --training.num_episodes 80", 180.0),  # random: 45
+        (TWO_STEP, "--environment.max_episode_length 2 --training.num_episodes 1000", 7.0),  # random: 4.75
+    ],
+    ids=["cart_pole", "two_step"],
+)
+def test_example_is_learned(
+    factory: str, flags: str, least: float, trainer: str, ray_cluster: Any, tmp_path: Path
+) -> None:
+    flags += " --training.total_envs 8 --training.fragment_length 32 --training.batch_size 128"
+    flags += f" --training.evaluation_episodes 8 --training.trainer {trainer} --model.hidden_sizes [32]"
+    assert train(tmp_path, factory, EXAMPLES[factory], f"{flags} --model.learning_rate 0.005") == 0
+    assert rewards(tmp_path)[0] >= least
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_workers_know_their_place(trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
+    (log := tmp_path / "log").mkdir()
+    flags = f"{BRIEFLY} --training.trainer {trainer} --training.total_envs 4 --num_workers 2"
+    assert train(tmp_path, MATCHING, {"log": str(log)}, flags) == 0
+    in_workers = {f"[{worker}, {index}, 2]" for worker in (1, 2) for index in (0, 1)}
+    assert {path.name for path in log.iterdir()} == {*in_workers, "[0, 0, 0]"}  # and evaluation
+
+
+# RLlib scripts
+
+
+@pytest.fixture
+def build(ray_cluster: Any) -> Iterator[Build]:
+    built = []
+
+    def make(config: AlgorithmConfig) -> Algorithm:
+        built.append(config.build_algo())
+        return built[-1]
+
+    yield make
+    for algorithm in built:
+        algorithm.stop()
+
+
+def script(kind: type[AlgorithmConfig], env: Any, **env_config: Any) -> AlgorithmConfig:
+    """Return a configuration whose mapping needs the agents' ids as integers."""
+    config = kind().environment(env, env_config=env_config).debugging(seed=0)
+    config.multi_agent(policies={"p0", "p1"}, policy_mapping_fn=lambda agent, *_, **__: f"p{agent % 2}")
+    config.rl_module(rl_module_spec=network_spec(hidden_sizes=[8]))
+    config.env_runners(num_env_runners=0, num_envs_per_env_runner=4)
+    config.reporting(min_time_s_per_iteration=0)
+    return config.training(train_batch_size_per_learner=200, minibatch_size=100, num_epochs=4, lr=0.02)
+
+
+def evaluate(folder: Path, *flags: str) -> int:
+    return main(["evaluate", "--checkpoint", str(folder), "--trust", "--episodes", "4", *flags])
+
+
+@pytest.mark.parametrize("kind", [PPOArrays, PPOConfig])
+def test_script_learns_and_its_checkpoint_acts_and_is_evaluated(
+    kind: type[AlgorithmConfig], build: Build, tmp_path: Path
+) -> None:
+    algorithm = build(script(kind, Matching))
+    for _ in range(4):
+        algorithm.train()
+    save_policies(algorithm, tmp_path / "saved")
+    policy = load_policy(tmp_path / "saved")
+    for agent, signal in np.ndindex(2, 2):
+        observation = {"observations": np.eye(2)[signal], "action_mask": np.float32([1, 1, 0])}
+        assert policy.act(observation, agent) == signal
+    assert evaluate(tmp_path / "saved", "--json", str(tmp_path / "result.json")) == 0
+    assert json.loads((tmp_path / "result.json").read_text())["rows"][0]["reward"] == 8.0
+
+
+@pytest.mark.parametrize("kind", [PPOArrays, APPOArrays, PPOConfig])
+def test_class_from_make_multi_agent_is_saved_with_its_config(
+    kind: type[AlgorithmConfig], build: Build, tmp_path: Path
+) -> None:
+    config = script(kind, MultiAgentCartPole, num_agents=3)
+    if kind is PPOConfig:
+        config.env_runners(env_to_module_connector=lambda *_: MeanStdFilter(multi_agent=True))
+    algorithm = build(config)
+    algorithm.train()
+    save_policies(algorithm, tmp_path / "saved")
+    problem = load_policy(tmp_path / "saved").config.environment
+    assert (problem.factory, problem.factory_options) == (CART_POLE, {"config": {"num_agents": 3}})
+    assert evaluate(tmp_path / "saved") == 0
+
+
+def test_registered_lambda_trains_remotely_and_its_checkpoint_asks_for_a_path(
+    build: Build, tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    (log := tmp_path / "log").mkdir()
+    register_env("matching-v0", lambda config: Matching(config))  # noqa: PLW0108
+    config = script(PPOArrays, "matching-v0", log=str(log))
+    algorithm = build(config.env_runners(num_env_runners=1, num_envs_per_env_runner=2))
+    algorithm.train()
+    assert {path.name for path in log.iterdir()} == {"[1, 0, 1]", "[1, 1, 1]"}
+    save_policies(algorithm, tmp_path / "saved")
+    assert "pass --environment.factory MODULE.FUNCTION" in caplog.text
+    assert evaluate(tmp_path / "saved") == 2
+    assert evaluate(tmp_path / "saved", "--environment.factory", MATCHING) == 0
+
+
+def test_flattened_observations_are_saved(build: Build, tmp_path: Path) -> None:
+    config = script(PPOConfig, RockPaperScissors)
+    config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
+    algorithm = build(
+        config.env_runners(env_to_module_connector=lambda *_: FlattenObservations(multi_agent=True))
+    )
+    save_policies(algorithm, tmp_path / "saved")
+    policy = load_policy(tmp_path / "saved")
+    logits = algorithm.get_module("all").forward_inference({"obs": torch.eye(3)})["action_dist_inputs"]
+    assert [policy.act(move, "player1") for move in range(3)] == logits.argmax(1).tolist()
+
+
+@pytest.mark.parametrize(
+    ("other", "agent"),
+    [
+        (spaces.Dict([("p", TWO), ("q", spaces.Box(0.0, 1.0))]), None),
+        (spaces.Dict([("q", spaces.Box(0.0, 1.0)), ("p", TWO)]), "b"),  # RLlib sorts the keys
+        (TWO, "b"),  # padded
+    ],
+)
+def test_observations_that_rllib_flattens_differently_are_found(other: Any, agent: str | None) -> None:
+    assert differently_flattened(CommonSpaces("ab", [spaces.Discrete(3), other], [TWO, TWO])) == agent
+
+
+def test_rllibs_default_network_trains_unless_it_would_miss_masks(build: Build) -> None:
+    def with_default_network(env: Any, **env_config: Any) -> AlgorithmConfig:
+        config = PPOArrays().environment(env, env_config=env_config).env_runners(num_env_runners=0)
+        config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
+        return config.training(train_batch_size_per_learner=128, num_epochs=1)
+
+    assert build(with_default_network(MultiAgentCartPole, **PAIR)).train()["learners"]["all"]["entropy"] > 0
+    with pytest.raises(CapabilityError, match=r"would not see the action masks.* network_spec"):
+        ArrayEnvRunner(config=with_default_network(Matching))
+
+
+def test_auctions_refuse_other_environments() -> None:
+    with pytest.raises(ConfigurationError, match="PPOAuctions needs RLlibEnvironment"):
+        PPOAuctions().environment(Matching).validate()
