@@ -6,6 +6,7 @@ import importlib.util
 import os
 import pickle
 import queue
+import signal
 import sys
 import threading
 import traceback
@@ -47,11 +48,15 @@ def _read_until_closed(from_parent: BinaryIO, messages: queue.SimpleQueue[Any]) 
             status = 1
             traceback.print_exc()
     finally:
+        if sys.platform != "win32":
+            os.killpg(os.getpid(), signal.SIGHUP)  # ends the processes that this one has started
         os._exit(status)
 
 
 def _main() -> None:
     from_parent, to_parent = _take_pipes()
+    if sys.platform != "win32":
+        signal.signal(signal.SIGHUP, lambda number, frame: None)  # unlike SIG_IGN, programs do not inherit it
     messages: queue.SimpleQueue[Any] = queue.SimpleQueue()
 
     def send(message: object) -> None:

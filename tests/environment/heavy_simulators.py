@@ -35,10 +35,13 @@ class Servers:
             with open(self.log, "a") as file:
                 print(pid, file=file)
 
+    def start_helper(self):
+        self.record(subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid)
+
     def strike(self, method):
         if self.fault is None or method != self.at or (self.trigger and not Path(self.trigger).exists()):
             return
-        self.record(subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid)
+        self.start_helper()
         if self.fault == "crash":
             os.kill(os.getpid(), signal.SIGKILL)
         if self.fault == "exit":

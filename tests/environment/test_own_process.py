@@ -148,7 +148,9 @@ def test_class_in_a_script_runs_in_a_child_that_ends_with_a_killed_parent(tmp_pa
 import os, signal
 from camac_dra.environment.foreign import ForeignFactory
 from {MODULE} import Servers
-class Local(Servers): pass
+class Local(Servers):
+    def strike(self, method):
+        self.start_helper()
 env = ForeignFactory("__main__.Local", {{"log": {str(log)!r}}}, 4, 60.0)(1, 0)
 env.reset()
 os.kill(os.getpid(), signal.SIGKILL)
