@@ -11,8 +11,10 @@ import gymnasium
 import numpy as np
 import pytest
 from gymnasium import spaces
+from mpe2 import simple_spread_v3
 from ray.rllib.env.env_context import EnvContext
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
+from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv, PettingZooEnv
 
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, gymnasium_envs
 from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker
@@ -117,11 +119,14 @@ def test_settings_outside_config_are_pointed_out():
 
 @pytest.mark.slow
 def test_other_environments_do_not_import_ray():
-    code = (
-        "import sys; from camac_dra.environment.foreign import ForeignFactory;"
-        f"ForeignFactory('{make_keyed.__module__}.make_keyed', dict(config=dict(size=1)))(2, 0).reset();"
-        "assert 'ray' not in sys.modules"
-    )
+    code = f"""
+import contextlib, sys
+from camac_dra.environment.foreign import ForeignFactory
+ForeignFactory('{make_keyed.__module__}.make_keyed', dict(config=dict(size=1)))(2, 0).reset()
+with contextlib.suppress(ValueError):
+    ForeignFactory('textwrap.dedent')(1, 0)  # lacks an argument
+assert 'ray' not in sys.modules
+"""
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
@@ -200,6 +205,26 @@ def test_observed_agents_act_until_they_are_done():
     assert [bool(result.truncated[0]) for result in results] == [False, False, True]
 
 
+def test_agent_that_is_done_returns_after_a_gap_even_if_nobody_acts_in_it():
+    paid = {"a": 0, "b": 0}
+    simulator, _ = play(
+        ("ab", paid, {"a": True}, {}),
+        ("ab", paid, {}, {}),
+        ("b", paid, {}, {}),
+        ("a", paid, {}, {}),
+        ("", paid, {"a": True}, {}),
+        ("a", paid, {}, {}),
+        ("", paid, END, {}),
+        first="ab",
+    )
+    assert simulator.acted == ["ab", "b", "b", "b", "a", "", "a"]
+
+
+def test_termination_outlasts_steps_without_actors():
+    _, results = play(("", {}, {"a": True}, {}), ("b", {}, {"a": False}, {}), ("b", {"b": 0}, {}, END))
+    assert results[0].terminated.tolist() == [[True, False, False]]
+
+
 @pytest.mark.parametrize(("first", "flags"), [("ab", {}), ("abc", GO_ON)])
 def test_episode_ends_when_all_agents_are_done(first, flags):
     simulator, _ = play(("", {}, {**dict.fromkeys(first, True), **flags}, {}), first=first)
@@ -259,6 +284,18 @@ def test_baseline_sees_the_environment_and_its_common_infos():
 def test_invalid_results_are_reported(step, message):
     with pytest.raises(ConfigurationError, match=message):
         play(step, first="a")
+
+
+@pytest.mark.parametrize("wrapper", [PettingZooEnv, ParallelPettingZooEnv])
+def test_rllibs_wrappers_of_pettingzoo_play_whole_episodes(wrapper):
+    make = simple_spread_v3.env if wrapper is PettingZooEnv else simple_spread_v3.parallel_env
+    env = ForeignVectorEnvironment(lambda: wrapper(make(max_cycles=2)), autoreset=False)
+    env.reset()
+    actions = 0
+    while env.present.any():
+        result = env.step(np.zeros((1, 3), int))
+        actions += result.active.sum()
+    assert (actions, result.truncated[0]) == (6, True)
 
 
 # Gymnasium

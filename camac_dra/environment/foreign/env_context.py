@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import inspect
 import re
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -86,7 +87,9 @@ def call_factory(factory: Factory, options: Mapping[str, Any], placement: Placem
     for with_context in (guess, not guess):
         try:
             env = call(with_context)
-        except Exception as error:  # noqa: BLE001 (raised below)
+        except Exception as error:  # third-party code may raise anything
+            if not _may_lack_context(name, error):
+                raise
             errors.append(error)
             continue
         if is_multi_agent_env(env) == with_context:
@@ -116,6 +119,12 @@ def _config_parameter(factory: Factory, options: Mapping[str, Any]) -> str | Non
         named = not others or _CONFIG_NAME.search(first.name) is not None
         fits = first.default is first.empty or (named and isinstance(first.default, Mapping | None))
     return first.name if fits else None
+
+
+def _may_lack_context(parameter: str, error: Exception) -> bool:
+    """Return whether a failed call is worth repeating, which would import RLlib if nothing has yet."""
+    looks_like_config = _CONFIG_NAME.search(parameter) is not None
+    return "ray.rllib" in sys.modules or (looks_like_config and isinstance(error, AttributeError | TypeError))
 
 
 def _mentions_multi_agent_class(function: Factory) -> bool:

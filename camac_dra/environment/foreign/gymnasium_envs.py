@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
 import gymnasium
@@ -143,9 +143,7 @@ class DictEnvironment(GymnasiumEnvironment):
         )
         super().__init__(env, names, observations, actions)
         self.shows_rows = getattr(self.unwrapped, "shows_rows", False)
-        self._seen: set[Hashable] = set()  # the agents that have appeared in this episode
-        self._done: set[Hashable] = set()
-        self._early_rewards: ByAgent = {}  # paid before the episode's first action
+        self._start(())
 
     def reset(self, seed: int | None = None) -> Any:
         """Start an episode, and return the observations and infos when the first agents are to act."""
@@ -153,10 +151,7 @@ class DictEnvironment(GymnasiumEnvironment):
         if not _starts_with_dict(result, 2):
             return result  # for `CheckedEnvironment` to report
         observations, infos = result
-        self.agents = list(observations)
-        self._seen = set(observations)
-        self._done = set()
-        self._early_rewards = {}
+        self._start(observations)
         if not self.agents:
             observations, self._early_rewards, _, _, infos = self.step({})
         return observations, _with_masks(infos)
@@ -177,10 +172,12 @@ class DictEnvironment(GymnasiumEnvironment):
             for agent, reward in self._rewards(paid).items():
                 rewards[agent] = rewards[agent] + reward if agent in rewards else reward
             observations.update(observed)
-            terminations.update(_flags(terminated))
-            truncations.update(_flags(truncated))
             infos.update(_with_masks(info))
-            if self._ends(observed, terminated, truncated) or self.agents:
+            is_over = self._update_agents(observed, terminated, truncated)
+            for flags, latest in ((terminations, terminated), (truncations, truncated)):
+                flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
+                flags.update(dict.fromkeys(self.agents, False))  # one may have left and returned
+            if is_over or self.agents:
                 rewards.update({a: 0.0 for a in acting if a not in rewards and a not in observations})
                 return total
             actions = {}
@@ -188,6 +185,13 @@ class DictEnvironment(GymnasiumEnvironment):
             f"no agent got an observation in {MAX_IDLE_STEPS:,} steps. To end the episode, set "
             f"{ALL_AGENTS!r} in the terminations or truncations"
         )
+
+    def _start(self, agents: Collection[Hashable]) -> None:
+        self.agents = list(agents)
+        self._seen = set(agents)  # in this episode
+        self._done: set[Hashable] = set()
+        self._lingering: set[Hashable] = set()  # done, but observed in the latest step
+        self._early_rewards: ByAgent = {}  # paid before the episode's first action
 
     def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
         if isinstance(rewards, Mapping):
@@ -197,20 +201,25 @@ class DictEnvironment(GymnasiumEnvironment):
         team = self.agents or self.possible_agents
         return dict.fromkeys(team, rewards / len(team))
 
-    def _ends(self, observed: ByAgent, terminated: Any, truncated: Any) -> bool:
-        """Update ``agents`` from the results of one step, and return whether the episode is over.
+    def _update_agents(self, observed: ByAgent, terminated: Any, truncated: Any) -> bool:
+        """Read who acts next from the results of one step, and return whether the episode is over.
 
-        It is over once all agents are done, unless ``__all__`` is false and others have yet to appear.
+        An agent that is done returns if it is observed after a gap, or is observed and reported as not done.
+        The episode is over once all agents are done, unless ``__all__`` is false and some have yet to appear.
         """
         self._follows_rllib |= isinstance(terminated, Mapping) and ALL_AGENTS in terminated
         terminated, truncated = _flags(terminated), _flags(truncated)
-        flagged = {key for flags in (terminated, truncated) for key, flag in flags.items() if flag}
-        returned = {agent for agent in self._done if agent in terminated or agent in truncated}
-        self._done = (self._done - (returned & observed.keys())) | (flagged & self._action_spaces.keys())
+        reported = terminated.keys() | truncated.keys()
+        flagged = {key for key in reported if terminated.get(key) or truncated.get(key)}
+        self._done -= observed.keys() - (self._lingering - reported)
+        self._done |= flagged & self._action_spaces.keys()
+        self._lingering = self._done & observed.keys()
         self._seen.update(observed)
-        expected = self.possible_agents if ALL_AGENTS in terminated | truncated else self._seen
+        expected = self.possible_agents if ALL_AGENTS in reported else self._seen
         self.agents = [] if ALL_AGENTS in flagged else [a for a in observed if a not in self._done]
-        return not self.agents and (ALL_AGENTS in flagged or self._done.issuperset(expected))
+        return not self.agents and (
+            ALL_AGENTS in flagged or (bool(expected) and self._done.issuperset(expected))
+        )
 
 
 def dict_keys(env: Any) -> list[Hashable]:
