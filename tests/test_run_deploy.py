@@ -132,7 +132,7 @@ def test_deployed_heuristic_reaches_the_same_efficiency_as_in_evaluation(
 def test_deployment_prints_progress(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.deployment.runtime.deploy.SECONDS_BETWEEN_LINES", 0.0)
+    monkeypatch.setattr("camac_dra.deployment.runtime.reporter.SECONDS_BETWEEN_LINES", 0.0)
     monkeypatch.chdir(tmp_path)
     config = ["--config", str(root / "rllib_configs" / "test.yaml")]
     assert run.main(["deploy", "--policy", "fair_share", *config, "--steps", "2"]) == 0
@@ -158,7 +158,7 @@ def test_deploy_still_prints_its_summary_when_closing_the_plant_fails(tmp_path, 
 @pytest.mark.usefixtures("ray_cluster")
 def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("camac_dra.deployment.runtime.fleet._PROGRESS_SECONDS", 0.001)
-    monkeypatch.setattr("camac_dra.deployment.runtime.deployment.usable_cores", lambda: 2)
+    monkeypatch.setattr("camac_dra.deployment.runtime.loop.usable_cores", lambda: 2)
     assert run.main(["deploy", "--checkpoint", str(trained), "--steps", "1", "--log", str(tmp_path)]) == 0
     captured = "".join(capsys.readouterr())
     assert "Starting 3 agents in 2 processes" in captured

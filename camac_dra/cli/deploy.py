@@ -78,9 +78,9 @@ OPTIONS = {
     "--plant": option(
         "PLANT",
         "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path "
-        "of a function that returns a custom plant. By default, the plant is simulated. For a batch "
-        "scheduler (slurm: or kubernetes-jobs:CONTEXT), release held jobs when --price is low; this needs no "
-        "checkpoint.",
+        "of a function that returns a custom plant. With environment.factory, give a second factory, which "
+        "gets the same options. By default, the plant is simulated. For a batch scheduler (slurm: or "
+        "kubernetes-jobs:CONTEXT), release held jobs when --price is low; this needs no checkpoint.",
     ),
     "--evict": flag(
         "Evict new pods that exceed their team's quota. Kubernetes sometimes admits such pods before it "
@@ -111,7 +111,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         return deploy_jobs.deploy_jobs(args, [*given, *(f"--{name}" for name in overrides)])
     if refused := [name for name in given if name in deploy_jobs.OPTIONS]:
         raise ConfigurationError(f"{refused[0]}: applies only to --plant slurm: or kubernetes-jobs:CONTEXT")
-    return _deploy_allocation(args, overrides)
+    return _deploy_agents(args, overrides)
 
 
 def _given_options(args: argparse.Namespace) -> list[str]:
@@ -124,7 +124,7 @@ def _given_options(args: argparse.Namespace) -> list[str]:
     return given
 
 
-def _deploy_allocation(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
@@ -170,7 +170,13 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     The `Request` says how to run the deployment, such as which checkpoint to load and for how many steps.
     """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import Request, log_folder, needs_history, persistent_log_folder
+    from camac_dra.deployment.runtime.deploy import (
+        Request,
+        log_folder,
+        needs_history,
+        persistent_log_folder,
+        refuse_allocation_options,
+    )
 
     chaos = ChaosSpec.parse(args.chaos)
     names = ("agents_per_actor", "quorum", "interval", "shadow")
@@ -181,6 +187,8 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         rate = {"model.learning_rate": settings.pop("model.learning_rate")}
         learning_rate = build_config(None, rate).model.learning_rate
     folder, config = resolve_checkpoint_and_config(args, settings)
+    if config.environment.factory is not None:
+        refuse_allocation_options(_given_options(args))
     config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
     check_output_files(config, args.schedule, args.json)
     if args.schedule is not None and args.steps is not None:
@@ -246,8 +254,8 @@ def deployment_exit_code(deployed: Deployed) -> int:
 
 COMMAND = Command(
     _deploy,
-    "Run agents as Ray actors that allocate the resources of a real or simulated system (the plant), or "
-    "release a batch scheduler's held jobs.",
+    "Run agents as Ray actors that control a real or simulated system (the plant), or release a batch "
+    "scheduler's held jobs.",
     {
         **POLICY,
         **CONFIG,

@@ -35,7 +35,7 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         Experiment.resume(local_path(args.path), overrides, options) as experiment,
         start_baselines(experiment.config, options.address) as background,
     ):
-        request = deployment_request(args, experiment.config)
+        request = deployment_request(args)
         code = train_and_evaluate(experiment, display, background, request)
     if options.address:
         print_location(experiment.run.path)

@@ -65,7 +65,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         from camac_dra.training.experiment import Experiment, SessionOptions
         from camac_dra.training.persistence.storage import stored
 
-        request = deployment_request(args, config)
+        request = deployment_request(args)
         options = SessionOptions(display, address=address)
         if args.storage is None:
             experiment = stack.enter_context(Experiment.start(config, options))
@@ -109,7 +109,7 @@ def run_training(experiment: Experiment, display: Display) -> int:
     return 0
 
 
-def deployment_request(args: argparse.Namespace, config: Config) -> Request | None:
+def deployment_request(args: argparse.Namespace) -> Request | None:
     """Return the deployment that ``--deploy`` asks for, checked but still without a checkpoint."""
     if not args.deploy:
         if args.agents_per_actor is not None:
@@ -117,9 +117,8 @@ def deployment_request(args: argparse.Namespace, config: Config) -> Request | No
                 "--agents_per_actor: needs --deploy, because training starts no agent actors"
             )
         return None
-    from camac_dra.deployment.runtime.deploy import Request, check_deployable
+    from camac_dra.deployment.runtime.deploy import Request
 
-    check_deployable(config)
     options = deploy.runtime_options(agents_per_actor=args.agents_per_actor)
     return Request(None, options=options, address=cluster_address(args))
 

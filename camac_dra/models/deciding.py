@@ -25,10 +25,12 @@ class Prepared:
     Attributes:
         inputs: the decoded observations, which only the decider itself reads.
         message: one finite message per agent, (B, n, C) for neighbours or (B, n, ...) for everyone.
+        masks: (B, n, A), false for invalid actions. The caller adds them for the decider of a whole policy.
     """
 
     inputs: Any
     message: np.ndarray | None = None
+    masks: np.ndarray | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,7 @@ class Decider(Protocol):
 class SilentDecider:
     """The decider of agents that send nothing. ``actions`` maps their observations to their actions."""
 
-    actions: Callable[[np.ndarray], np.ndarray]
+    actions: Callable[..., np.ndarray]
     audience: Audience = "nobody"
 
     def prepare(self, observations: np.ndarray) -> Prepared:
@@ -81,7 +83,7 @@ class SilentDecider:
 
     def act(self, prepared: Prepared, heard: None) -> np.ndarray:
         """Return the actions (B, n, *action_shape)."""
-        return self.actions(prepared.inputs)
+        return self.actions(prepared.inputs, **_masks_keyword(prepared))
 
 
 @dataclass(frozen=True)
@@ -94,7 +96,7 @@ class JointDecider:
     """
 
     groups: Sequence[tuple[Any, Any, Decider]]
-    choose: Callable[[torch.Tensor], np.ndarray]
+    choose: Callable[..., np.ndarray]
 
     @property
     def audience(self) -> Audience:
@@ -122,7 +124,11 @@ class JointDecider:
             features = torch.as_tensor(decider.act(part, heard), device=actor.device).flatten(2)
             outputs = actor.from_features(features.flatten(0, 1)).t()
             parts.append((selector, outputs.unflatten(0, features.shape[:2]).cpu()))
-        return self.choose(merge_groups(parts))
+        return self.choose(merge_groups(parts), **_masks_keyword(prepared))
+
+
+def _masks_keyword(prepared: Prepared) -> dict[str, np.ndarray]:
+    return {} if prepared.masks is None else {"masks": prepared.masks}
 
 
 def decide_together(decider: Decider, observations: np.ndarray) -> np.ndarray:

@@ -116,7 +116,9 @@ def _named_class(kind: str) -> Any:
     return None if spec.standard_actor else import_callable(spec.learner, "model.type")
 
 
-def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
+def load_policy_for(
+    path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False, env: Any = None
+) -> JointPolicy:
     """Load a trained policy to control the agents of the environment that ``problem`` describes.
 
     The policy is read from a checkpoint folder, or from the best checkpoint of a run.
@@ -133,13 +135,15 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     - It may have a different number of actions if the network is a `ChoiceNetwork`.
 
     If the checkpoint names code to import, that code is imported only if ``trust`` allows the import.
+    ``env`` is an existing vector environment of ``problem``, which saves creating one.
 
     Raises:
         CheckpointError: the checkpoint is missing or corrupt, does not match the problem, or names untrusted
             code.
     """
     policy = _load_checkpoint_policy(path, trust, problem)
-    env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
+    if env is None:
+        env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
     assert policy.team is not None
     assert policy.config is not None
     new_team = PolicyMapping.of(env)

@@ -31,11 +31,12 @@ from _memory import MIB, private_mib
 
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.fleet import Fleet
+from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.telemetry import Summary
 from camac_dra.utils.cluster.ray_settings import start_ray
 from camac_dra.utils.config.config_loader import build_config

@@ -21,8 +21,9 @@ import pytest
 from camac_dra.coordination import MessageBus
 from camac_dra.coordination.agreement import TOPIC
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.utils.errors import BusClosedError, DuplicateAgentError
 from tests.coordination.bus_recipient import Caller, Recipient
 from tests.coordination.message_histories import History

@@ -16,8 +16,9 @@ import torch
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
-from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.observer import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy

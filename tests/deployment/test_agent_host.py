@@ -11,8 +11,9 @@ import numpy as np
 
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.models import AttentionNetwork, as_policy
 from tests.deployment.small_deployments import ConstantPolicy, make_config

@@ -14,6 +14,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
+from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
@@ -84,13 +85,15 @@ class Ring:
         self.bus = VirtualBus(self.time)
         self.step = 0
         topology = Topology.generate(config.topology, names, config.topology_options)
+        index, weight = topology.neighbor_arrays(config.max_neighbors)
+        delay = edge_delays(weight, config.message_delay)
         mailboxes = dict(zip(names, names, strict=True))
         clock = self.time.clock
         channels = [
             Channel([agent], mailboxes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
             for agent in range(3)
         ]
-        self.exchanges = [MessageExchange(channel, config, topology) for channel in channels]
+        self.exchanges = [MessageExchange(channel, index, delay) for channel in channels]
 
     def decide(
         self, *, silent: Collection[int] = (), **options: Any

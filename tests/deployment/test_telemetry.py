@@ -56,7 +56,7 @@ def test_metrics_match_the_recorded_decisions() -> None:
 
 
 def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "_MAX_HISTORY", 3)
+    monkeypatch.setattr("camac_dra.deployment.runtime.runtime_telemetry._MAX_HISTORY", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
         decision = Decision(np.zeros((2, 1)))

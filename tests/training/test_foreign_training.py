@@ -446,8 +446,8 @@ def test_cli_commands_handle_a_third_party_environment(
     assert FileHandler.load(steps, "/episodes/leaver").tolist() == [0, 0, 1, 1]
     assert main([*command, "--heuristics", "greedy"]) == 2
     assert "use environment.baselines instead" in capsys.readouterr().err
-    assert main(["deploy", "--checkpoint", run, "--trust"]) == 2
-    assert "deploy supports only the built-in allocation" in capsys.readouterr().err
+    assert main(["deploy", "--checkpoint", run, "--trust", "--shadow"]) == 2
+    assert "--shadow: cannot be used with environment.factory" in capsys.readouterr().err
     other = ["--environment.factory", SPREAD, "--environment.factory_options", "{}"]
     assert main(["evaluate", "--checkpoint", run, "--trust", *other]) == 2
     assert "belongs to another environment" in capsys.readouterr().err
@@ -548,8 +548,8 @@ def test_config_for_the_wrong_kind_of_environment_is_rejected(tmp_path: Path) ->
         ForeignFactory.of(Config().environment)
     from camac_dra.deployment.runtime.deploy import Request, deploy
 
-    with pytest.raises(CapabilityError, match="deploy supports only the built-in allocation"):
-        deploy(config, Request("unused"))
+    with pytest.raises(CapabilityError, match="--policy: cannot be used with environment"):
+        deploy(config, Request(None, "greedy"))
 
 
 def test_baseline_error_names_the_expected_signature():

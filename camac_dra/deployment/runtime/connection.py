@@ -10,12 +10,11 @@ from camac_dra.coordination.plant import MeasuredPlant, Plant, SimulatedPlant
 from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.deployment.plants import PLANTS, SCHEDULERS, KubernetesPlant
 from camac_dra.deployment.plants.price_file import PriceFile
-from camac_dra.deployment.runtime.plant_thread import PlantThread
+from camac_dra.deployment.runtime.plant_thread import CLOSE_TIMEOUT, PlantThread
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-_CLOSE_TIMEOUT = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
 _log = logging.getLogger(__name__)
 
 
@@ -191,7 +190,7 @@ def close_plant(plant: Plant, failures: list[CamacError]) -> None:
     """Close a plant, and append an error to ``failures`` if closing fails or times out."""
     thread = PlantThread()
     try:
-        thread.call(plant.close, _CLOSE_TIMEOUT)
+        thread.call(plant.close, CLOSE_TIMEOUT)
     except Exception as error:  # noqa: BLE001 - a user-defined plant may raise anything
         _log.warning("The plant could not be closed: %s", _format_error(error))
         failures.append(
@@ -206,7 +205,7 @@ def _format_error(error: Exception) -> str:
     return f"{type(error).__name__}: {error}"
 
 
-def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
+def describe_plant(plant: object, path: str | None, interval: float, *, shadow: bool) -> str:
     """Return a status message that describes how the deployment uses the plant.
 
     For a real plant, the message gives the time between decisions and the time zone. In shadow mode, it adds
@@ -217,7 +216,7 @@ def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: b
         return (
             f"No --plant was given, so this simulates test episodes{shadow_note}. No real system is changed"
         )
-    seconds = max(plant.interval, interval)
+    seconds = max(plant.interval, interval) if isinstance(plant, Plant) else interval
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"
     zone = (
         f"; the time of day is in {plant.training_clock.zone_name}"

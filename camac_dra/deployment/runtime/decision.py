@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 import numpy as np
 
@@ -38,7 +39,7 @@ FALLBACKS = {  # reasons for falling back to the fair share
 class DecisionInputs:
     """The inputs sent to one agent process for a decision."""
 
-    state: PlantState  # see `PlantState.of`
+    state: Any  # the `PlantState` or `Observed` of the process's agents
     seconds: float  # time budget for this decision
     gone: frozenset[str] = frozenset()  # agents that are known to be dead
     cut: frozenset[str] = frozenset()  # agents on one side of an injected network partition
@@ -50,7 +51,7 @@ class AgentAnswer:
     """An agent process's reply for one step: the resource requests that its agents have agreed on."""
 
     step: int
-    requests: np.ndarray  # (n, R)
+    requests: np.ndarray  # (n, R); in a third-party environment, the actions (n, ...)
     cost: CommunicationCost = field(default_factory=CommunicationCost)
     prices: np.ndarray | float = np.nan  # (n or 1, R) clearing prices, if the agents bid
     progress: LearningProgress | None = None  # result of an update that finished since the last answer

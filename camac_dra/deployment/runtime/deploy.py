@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-import time
-from collections import deque
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -17,17 +15,23 @@ import ray
 from camac_dra.coordination.plant import MeasuredPlant, Plant
 from camac_dra.coordination.plant_history import HISTORY_FILE
 from camac_dra.deployment.learning.store import LEARNED, LearningStore, weights_digest
-from camac_dra.deployment.runtime.agent_actor import BatchPolicy
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
+from camac_dra.deployment.runtime.reporter import Reporter
+from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
+from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
+from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
+from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.online_learning import learns_online, make_online_settings
 from camac_dra.training.persistence.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -40,13 +44,21 @@ from camac_dra.utils.errors import (
     PlantError,
 )
 from camac_dra.utils.file_handler import StrPath, writable_directory
-from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
+from camac_dra.utils.reporting.progress import EventWriter, StopRequest
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 from camac_dra.utils.schema.observations import observer_spec
 from camac_dra.utils.shipping import data_files
 
-_MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
+_ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
+    "--policy": "only trained agents are deployed. The first of environment.baselines is their fallback",
+    "--learn": "only agents that bid for resources can learn while they are deployed",
+    "--shadow": "the environment cannot step without the agents' actions",
+    "--protocol": "the agents have no requests to agree on",
+    "--quorum": "each agent that answers in time keeps its own action",
+    "--price": "the environment supplies all observations",
+    "--evict": "there are no pods to evict",
+}
 
 
 @dataclass(frozen=True)
@@ -58,7 +70,7 @@ class Request:
     seed: int | None = None  # for the simulated plant and action sampling; None: training.evaluation_seed
     steps: int | None = None  # decisions; None: one episode
     plant: str | None = None  # a `PLANTS` kind and its address, or the dotted path of a factory that takes
-    # (environment section, seed); None: a simulated one
+    # (environment section, seed), or that replaces environment.factory; None: a simulated one
     options: Options = field(default_factory=Options)
     address: str | None = None  # Ray cluster address; None: start a local cluster
     log_dir: StrPath | None = None  # for TensorBoard events; None: no events
@@ -86,12 +98,14 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     Ctrl-C, SIGTERM and SIGHUP stop the loop after the current decision, without waiting for a hung plant.
 
     Raises:
-        CapabilityError: the environment is third-party, or the agents do not support the requested mode.
+        CapabilityError: the problem or the agents do not support an option of the request.
         CheckpointError: the checkpoint has no policy, or the policy does not match the problem.
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
-    check_deployable(config, shadow=request.options.shadow)
+    if config.environment.factory is not None:
+        return _deploy_third_party(config, request, say)
+    _check_shadow(config, request.options.shadow)
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
@@ -110,7 +124,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, folder)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        report = _Reporter(say, steps, learning, writer)
+        report = Reporter(say, steps, learning, writer)
         deployment = stack.enter_context(
             Deployment(
                 plant,
@@ -145,6 +159,61 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     )
 
 
+@preserved_global_generators()  # a simulator's episodes seed them
+def _deploy_third_party(config: Config, request: Request, say: Callable[[str], None]) -> Deployed:
+    options = request.options
+    given = {
+        "--policy": request.rule is not None or request.checkpoint is None,
+        "--learn": request.learn,
+        "--shadow": options.shadow,
+        "--quorum": options.quorum != Options().quorum,
+        "--price": request.price_file is not None,
+        "--evict": request.evict,
+    }
+    refuse_allocation_options(name for name, is_given in given.items() if is_given)
+    problem = config.environment.held_out()
+    steps = request.steps or problem.max_episode_length
+    failure = None
+    with ExitStack() as stack:
+        _join_cluster(config, request, stack)
+        plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
+        stack.callback(plant.close)
+        policy = _load_agents(config, request, problem, plant.env)
+        for note in action_mode_notes(policy.action_mode):
+            say(note)
+        say(describe_plant(plant, request.plant, options.interval, shadow=False))
+        say(f"The fallback for dead or late agents: {plant.baseline_name or DEFAULT_ACTION}")
+        stack.enter_context(ray_session(1, check_memory=config.training.check_memory))
+        folder = None if request.log_dir is None else writable_directory(request.log_dir)
+        writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
+        report = Reporter(say, steps, None, writer)
+        deployment = stack.enter_context(
+            ThirdPartyDeployment(
+                plant, policy, config.coordination, options, report=report, say=say, folder=folder
+            )
+        )
+        stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
+        say(f"Making {'at most ' * (request.steps is None)}{steps} decision{'s' * (steps > 1)}")
+        try:
+            deployment.run(steps, lambda: bool(stop or (request.steps is None and deployment.episodes)))
+        except PlantError as error:
+            failure = error
+        summary = deployment.summary()
+    simulated = request.plant is None
+    return ThirdPartyDeployed(
+        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated
+    )
+
+
+def refuse_allocation_options(given: Iterable[str]) -> None:
+    """Raise `CapabilityError` if one of the ``given`` options does not apply to a third-party environment."""
+    for name in given:
+        if name in _ALLOCATION_OPTIONS:
+            raise CapabilityError(
+                f"{name}: cannot be used with environment.factory, because {_ALLOCATION_OPTIONS[name]}"
+            )
+
+
 def _make_decisions(
     deployment: Deployment, request: Request, steps: int, stop: StopRequest, say: Callable[[str], None]
 ) -> None:
@@ -166,14 +235,7 @@ def _deployed_problem(config: Config) -> EnvironmentConfig:
     return fit_to_data(problem)
 
 
-def check_deployable(config: Config, *, shadow: bool = False) -> None:
-    """Raise `CapabilityError` if the configured agents cannot run as actors, or not in ``shadow`` mode."""
-    if config.environment.factory is not None:
-        raise CapabilityError(
-            "environment.factory: deploy supports only the built-in allocation environment, got "
-            f"{config.environment.factory!r}. To run the policy elsewhere, call "
-            "camac_dra.models.load_policy(checkpoint).act(observation, agent)"
-        )
+def _check_shadow(config: Config, shadow: bool) -> None:
     if shadow and dynamics_class(config.environment).makes_schedules:
         raise CapabilityError(
             "--shadow: would discard the bids, so the schedule would not be the policy's. Omit it: without "
@@ -194,9 +256,7 @@ def _connect(
     Any error from closing the plant is appended to ``failures``.
     """
     options = request.options
-    if request.address is not None:  # lock first, so that a second deploy never touches the plant
-        stack.enter_context(ray_session(1, request.address, data_files(config)))
-        stack.enter_context(_plant_lock(None if options.shadow else request.plant))
+    _join_cluster(config, request, stack)
     plant = open_plant(
         request.plant,
         _deployed_problem(config),
@@ -211,6 +271,13 @@ def _connect(
     say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
     stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
     return plant
+
+
+def _join_cluster(config: Config, request: Request, stack: ExitStack) -> None:
+    """Connect to the request's cluster, if any, and lock the plant before a second deployment touches it."""
+    if request.address is not None:
+        stack.enter_context(ray_session(1, request.address, data_files(config)))
+        stack.enter_context(_plant_lock(None if request.options.shadow else request.plant))
 
 
 def _get_seed(config: Config, request: Request) -> int:
@@ -236,9 +303,7 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
     """
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
-    policy = load_policy_for(request.checkpoint, _deployed_problem(config), trust=request.trust or config)
-    policy.action_mode = request.action_mode or policy.action_mode
-    policy.seed(_get_seed(config, request))
+    policy = _load_agents(config, request, _deployed_problem(config))
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type
@@ -252,6 +317,16 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
             "Train with model.type market and environment.patience (`init --patience` sets both), or omit "
             "--learn"
         )
+    return policy
+
+
+def _load_agents(
+    config: Config, request: Request, problem: EnvironmentConfig, env: ThirdPartyEnvironment | None = None
+) -> JointPolicy:
+    assert request.checkpoint is not None
+    policy = load_policy_for(request.checkpoint, problem, trust=request.trust or config, env=env)
+    policy.action_mode = request.action_mode or policy.action_mode
+    policy.seed(_get_seed(config, request))
     return policy
 
 
@@ -324,44 +399,6 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
         yield
     finally:
         ray.kill(owner)
-
-
-class _Reporter:
-    """Logs each decision's metrics for TensorBoard and the HTML report, and prints progress periodically.
-
-    Attributes:
-        figures: the amounts granted in the latest decisions. The HTML report plots them.
-    """
-
-    def __init__(
-        self,
-        say: Callable[[str], None],
-        steps: int,
-        learning: LearningStore | None,
-        writer: EventWriter | None,
-    ) -> None:
-        self.figures: deque[Mapping[str, float]] = deque(maxlen=_MAX_PLOTTED_DECISIONS)
-        self._say = say
-        self._steps = steps
-        self._learning = learning
-        self._writer = writer
-        self._last_line = time.monotonic()
-
-    def __call__(self, step: int, metrics: dict[str, float]) -> None:
-        self.figures.append(
-            {tag: metrics[tag] for tag in metrics if tag.startswith(("granted/", "applied/"))}
-        )
-        if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
-            self._last_line = time.monotonic()
-            self._say(f"{step + 1} of {self._steps} decisions: {self._format_progress(metrics)}")
-        if self._writer is not None:
-            self._writer.add_scalars(metrics, step)
-
-    def _format_progress(self, metrics: Mapping[str, float]) -> str:
-        if self._learning is not None:
-            return f"{self._learning.accepted:,} of {self._learning.updates:,} updates accepted"
-        milliseconds = 1000.0 * metrics["decision/latency"]
-        return f"reward {metrics['allocation/reward']:.4g}, latency {milliseconds:.0f} ms"
 
 
 def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:

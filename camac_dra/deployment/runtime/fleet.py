@@ -18,8 +18,8 @@ from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.deployment.learning.store import LearningStore
-from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.host import AgentActor, HostSpec
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.utils.errors import FleetError
@@ -203,7 +203,7 @@ class Fleet:
         indices = [index for index in self.idle if all_processes or self._processes[index].updating]
         for index in indices:
             process = self._processes[index]
-            process.call = process.actor.finish_update.remote(seconds)
+            process.call = process.actor.call.remote("finish_update", seconds)
             process.called_at = time.monotonic()
             process.updating = False
         self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
@@ -227,7 +227,7 @@ class Fleet:
             return None
         try:
             status: dict[str, Any] = ray.get(
-                self._processes[index].actor.get_status.remote(agent), timeout=seconds
+                self._processes[index].actor.call.remote("get_status", agent), timeout=seconds
             )
         except RayError:  # the next decision handles the failure
             return None

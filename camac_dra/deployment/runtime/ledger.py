@@ -291,14 +291,35 @@ class DecisionLog:
             append_rows(self.path, COLUMNS, text.getvalue())
 
 
-class DecisionMetrics:
-    """Exports each decision as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``.
+class RuntimeMetrics:
+    """Exports latencies and fallbacks as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``."""
 
-    The gauges show the latest decision until `close`.
-    """
+    def __init__(self, agents: Sequence[str]) -> None:
+        self._agents = _as_tags(agents)
+        self._fallbacks = metrics.Counter(
+            "camac_dra_fallbacks",
+            "Decisions in which a fallback stood in for an agent",
+            tag_keys=("agent", "reason"),
+        )
+        self._seconds = metrics.Histogram(
+            "camac_dra_decision_seconds",
+            "Decision latency in seconds, from observation to grants or actions",
+            [0.01, 0.03, 0.1, 0.3, 1, 3, 10],
+        )
+
+    def count(self, seconds: float, sources: np.ndarray) -> None:
+        """Count a decision, given its latency and the source (N,) of each agent's part."""
+        self._seconds.observe(seconds)
+        for agent, source in zip(self._agents, sources.tolist(), strict=True):
+            if source in FALLBACKS:
+                self._fallbacks.inc(tags={"agent": agent, "reason": source})
+
+
+class DecisionMetrics(RuntimeMetrics):
+    """Also exports the amounts of the latest decision as gauges, until `close`."""
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
-        self._agents = _as_tags(agents)
+        super().__init__(agents)
         descriptions = {
             "wanted": "Maximum units that the agent could request",
             "asked": "Units that the agent requested, after the agreement protocol",
@@ -308,23 +329,10 @@ class DecisionMetrics:
             "price": "Clearing price above the tariff, if agents bid",
         }
         self._gauges = Gauges(descriptions, self._agents, _as_tags(resources))
-        self._fallbacks = metrics.Counter(
-            "camac_dra_fallbacks",
-            "Decisions in which an agent fell back to its fair share",
-            tag_keys=("agent", "reason"),
-        )
-        self._seconds = metrics.Histogram(
-            "camac_dra_decision_seconds",
-            "Decision latency in seconds, from observation to grants",
-            [0.01, 0.03, 0.1, 0.3, 1, 3, 10],
-        )
 
     def add(self, record: DecisionRecord) -> None:
         """Update the Ray metrics with one decision's latency, fallbacks and resource amounts."""
-        self._seconds.observe(record.seconds)
-        for agent, source in zip(self._agents, record.decision.sources.tolist(), strict=True):
-            if source in FALLBACKS:
-                self._fallbacks.inc(tags={"agent": agent, "reason": source})
+        self.count(record.seconds, record.decision.sources)
         self._gauges.show(record.columns())
 
     def close(self) -> None:

@@ -11,10 +11,7 @@ import numpy as np
 
 from camac_dra.coordination.agreement import Channel, CommunicationCost
 from camac_dra.deployment.runtime.decision import DecisionInputs
-from camac_dra.environment.observations.neighbourhood import edge_delays
-from camac_dra.environment.topology import Topology
 from camac_dra.models.deciding import Heard
-from camac_dra.utils.schema.environment import EnvironmentConfig
 
 MESSAGES = "messages"
 """Bus topic for learned messages, and the key of the message array in each payload."""
@@ -23,27 +20,23 @@ MESSAGES = "messages"
 class MessageExchange:
     """Sends the messages of one process's agents and stores those received from other processes.
 
-    Messages are delayed as in the training environment. The delay in steps is ``message_delay`` times the
-    weight of the edge between sender and receiver in the communication graph. The ``message_loss`` setting,
-    however, is not simulated here.
+    Messages are delayed as in the training environment, but its ``message_loss`` is not simulated here.
 
     Every transmission repeats the messages of the last D steps, where D covers the longest delay. If one
     transmission is lost, the next one therefore delivers its messages. Not thread-safe.
     """
 
-    def __init__(self, channel: Channel, environment: EnvironmentConfig, topology: Topology) -> None:
+    def __init__(self, channel: Channel, index: np.ndarray, delay: np.ndarray) -> None:
         """Set up the exchange for the n agents hosted by the channel's process.
 
         Args:
             channel: the channel for the topic ``MESSAGES``.
-            environment: sets the message delay and the maximum number of neighbours.
-            topology: the communication graph.
+            index: (N, M) each agent's neighbours, padded with -1.
+            delay: (N, M) the steps that their messages take.
         """
         self._channel = channel
         party = channel.party
         self._members = [channel.members(p) for p in range(len(channel.names))]
-        index, weight = topology.neighbor_arrays(environment.max_neighbors)  # (N, M), (N, M)
-        delay = edge_delays(weight, environment.message_delay)  # (N, M)
         hosted = self._members[party]  # (n,)
         self._senders = index[hosted]  # (n, M), -1 for padding
         self._delay = delay[hosted]  # (n, M)

@@ -16,6 +16,7 @@ from camac_dra.utils.errors import PlantError
 
 Result = TypeVar("Result")
 
+CLOSE_TIMEOUT = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STOP_GRACE_SECONDS = 2.0  # seconds that a call may keep running after a stop request
 _MAX_DISTINCT_PROBLEMS = 100  # maximum distinct problems; messages with timestamps would grow without bound

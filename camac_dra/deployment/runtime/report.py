@@ -129,15 +129,7 @@ class Deployed:
                 else "the plant"
             )
             lead = f"{estimate[0].upper()}{estimate[1:]}. The agents are compared with {reference}."
-        cautions = self.problem_lines()
-        if self.failure is not None:
-            cautions.insert(0, f"The deployment ended early: {self.failure}")
-        if summary.fallbacks:
-            cautions.append(
-                "Some agents gave no usable answer in time, so fallback requests were used: "
-                f"{lines['Fallbacks']}."
-            )
-        facts = [(f"{1e3 * summary.latency_p99:.0f} ms", "decision latency (99th percentile)")]
+        facts = [self._latency_fact()]
         if self.schedule is None:
             conflicts = f"{100 * summary.conflict_rate:.0f} %"
             facts.append((conflicts, "of decisions had requests above the capacity"))
@@ -147,9 +139,26 @@ class Deployed:
             sections = [PageSection("The schedule", gantt=gantt_chart({"deployed": self.schedule}))]
         facts.append((f"{summary.over_capacity}", "decisions had grants above the capacity"))
         sections.append(PageSection("All metrics", table=self.metrics_table()))
-        subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
-        finding = Finding(subject, [answer], lead, cautions, facts, sections)
+        finding = Finding(self._subject(title), [answer], lead, self._cautions("requests"), facts, sections)
         return Page([finding], (), {"Command used for this run:": [again]}, configuration)
+
+    def _subject(self, title: str) -> str:
+        return f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
+
+    def _latency_fact(self) -> tuple[str, str]:
+        return f"{1e3 * self.summary.latency_p99:.0f} ms", "decision latency (99th percentile)"
+
+    def _cautions(self, choices: str) -> list[str]:
+        """Return the failure, the problems and the fallbacks. ``choices`` is what the agents decide."""
+        cautions = self.problem_lines()
+        if self.failure is not None:
+            cautions.insert(0, f"The deployment ended early: {self.failure}")
+        if self.summary.fallbacks:
+            cautions.append(
+                f"Some agents gave no usable answer in time, so fallback {choices} were used: "
+                f"{self._lines()['Fallbacks']}."
+            )
+        return cautions
 
     def _resource_sections(self) -> list[PageSection]:
         """Return the sections of the scarcest resources."""

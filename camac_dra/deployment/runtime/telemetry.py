@@ -1,23 +1,22 @@
-"""Deployment metrics and the final summary."""
+"""The metrics and the final summary of a deployment on the allocation problem."""
 
 from __future__ import annotations
 
 import math
-from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, fields, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any
 
 import numpy as np
 
 from camac_dra.coordination.plant import Effect
-from camac_dra.deployment.runtime.decision import LATE, Decision
+from camac_dra.deployment.runtime.decision import Decision
 from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, Shortfall
+from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry, runtime_lines
 from camac_dra.environment.rewards.metrics import jain_index
 
-_MAX_HISTORY = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
 _RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in an emptied queue
-_COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")
+_COSTS = ("rounds", "messages", "message_bytes")
 
 
 @dataclass(frozen=True)
@@ -59,30 +58,18 @@ class Summary:
     requested_by: dict[str, dict[str, float]] | None = None  # like ``granted_to``; None with plain queues
 
 
-class Telemetry:
-    """Collects a deployment's metrics, one decision at a time.
-
-    Attributes:
-        decisions: the number of decisions so far.
-        latencies: latencies of the most recent decisions, in seconds.
-        fallbacks: how many times an agent's request was replaced by a fallback, by reason.
-    """
+class Telemetry(RuntimeTelemetry):
+    """Collects the metrics of allocations, one decision at a time."""
 
     def __init__(self, resources: Sequence[str], agents: Sequence[str], *, shadow: bool = False) -> None:
         """Set up counters for these resources and agents; ``shadow`` means grants are not applied."""
+        super().__init__()
         self._shadow = shadow
-        self.decisions = 0
-        self.latencies: deque[float] = deque(maxlen=_MAX_HISTORY)
-        self.fallbacks: Counter[str] = Counter()
         self._resources = list(resources)
         self._agents = list(agents)
         # Sums over all decisions, (N, R) each.
         cells = (len(agents), len(resources))
         self._requested, self._granted, self._applied, self._waiting = np.zeros((4, *cells))
-        self._longest = 0.0
-        self._late = 0
-        self._episodes: deque[dict[str, float]] = deque(maxlen=_MAX_HISTORY)
-        self._sums: defaultdict[str, float] = defaultdict(float)  # metric totals over all decisions
         self._has_queues = True  # if not, the next two sum `Effect.met` and `Effect.arrived`
         self._served: np.ndarray | float = 0.0  # (N,) served fractions of demand, summed over steps
         self._wanted: np.ndarray | float = 0.0  # (N,) count of (step, resource) pairs with demand
@@ -104,28 +91,19 @@ class Telemetry:
         In shadow mode, the grants are not applied. ``shadow_gain`` is then the additional reward that the
         grants would have earned, compared with the plant's own allocation.
         """
-        self.decisions += 1
-        self.latencies.append(latency)
-        self.fallbacks += decision.fallbacks
-        self._late += LATE in decision.fallbacks
-        self._longest = max(self._longest, duration)
-        self._episodes += outcome.episodes
+        runtime = self.count(decision.fallbacks, decision.cost, outcome.episodes, latency, duration)
         self._add_service(outcome)
         self._requested += decision.requests
         self._granted += grants
         self._applied += outcome.grants
         self._waiting += np.maximum(outcome.demand - outcome.served, 0.0)
         metrics = {
-            "decision/latency": latency,
-            "decision/step_seconds": duration,
-            **{f"decision/{cost.name}": getattr(decision.cost, cost.name) for cost in fields(decision.cost)},
             "allocation/reward": float(outcome.rewards.sum()),
             "allocation/conflict": float(outcome.conflict),
             "allocation/over_capacity": float(over_capacity),
             "allocation/shadow_gain": shadow_gain,
             **self._by_name("granted/", grants),
             **self._by_name("applied/", outcome.grants),
-            **{f"fallback/{reason}": count for reason, count in decision.fallbacks.items()},
         }
         for name, value in metrics.items():
             self._sums[name] += value
@@ -134,7 +112,7 @@ class Telemetry:
             self._late_work = (self._late_work or 0.0) + float(outcome.late.sum())
         if (on_time := self.on_time()) is not None:
             metrics["allocation/on_time"] = on_time
-        return {**metrics, "allocation/jain": self.jain()}
+        return {**runtime, **metrics, "allocation/jain": self.jain()}
 
     def _add_service(self, outcome: Effect) -> None:
         """Add one step to each agent's ratio of served to total demand."""
@@ -176,31 +154,19 @@ class Telemetry:
         if self._shadow and (self._late_work is not None or not self._has_queues):
             got_least = [replace(shortfall, why=SHADOW_ONLY) for shortfall in got_least]
         return Summary(
+            **vars(self.runtime_summary(seconds, deaths, recoveries, bus)),
             shadow=self._shadow,
-            decisions=self.decisions,
-            seconds=seconds,
-            latency_p50=_percentile(self.latencies, 50),
-            latency_p99=_percentile(self.latencies, 99),
-            longest_step=self._longest,
             reward=sums["allocation/reward"],
             jain=self.jain(),
             conflict_rate=sums["allocation/conflict"] / num_decisions,
             over_capacity=int(sums["allocation/over_capacity"]),
-            fallbacks=dict(self.fallbacks),
             **{name: sums[f"decision/{name}"] / num_decisions for name in _COSTS},
-            deaths=deaths,
-            restarts=len(recoveries),
-            recovery_p50=_percentile(recoveries, 50),
-            recovery_p99=_percentile(recoveries, 99),
             granted={name: sums[f"granted/{name}"] / num_decisions for name in self._resources},
             shadow_gain=sums["allocation/shadow_gain"] / num_decisions,
             applied={name: sums[f"applied/{name}"] / num_decisions for name in self._resources},
             granted_to=self._by_agent(self._granted / num_decisions),
             applied_to=self._by_agent(self._applied / num_decisions),
             waiting=self._by_agent(self._waiting / num_decisions),
-            bus=bus,
-            episodes=list(self._episodes),
-            late_decisions=self._late,
             got_least=got_least,
             on_time=self.on_time(),
             requested_by=None if self._has_queues else self._by_agent(self._requested / num_decisions),
@@ -222,22 +188,15 @@ class Telemetry:
 
 def summary_lines(summary: Summary) -> dict[str, str]:
     """Return the summary as readable lines, keyed by label."""
-    fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
-    recovery = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
-    lines = {
-        "Decisions": f"{summary.decisions} in {summary.seconds:.1f} s",
-        "Latency": f"{summary.latency_p50 * 1e3:.1f} ms (p50), {summary.latency_p99 * 1e3:.1f} ms (p99); "
-        f"longest step {summary.longest_step:.2f} s",
+    allocation = {
         "Reward": f"{summary.reward:.1f}, {summary.reward / max(summary.decisions, 1):.3f} per decision",
         "Fairness": f"Jain's index {summary.jain:.3f}",
         "Conflicts": f"in {summary.conflict_rate:.1%} of the decisions; "
         f"over capacity {summary.over_capacity} times",
         "Agreement": f"{summary.rounds:.1f} rounds, {summary.messages:.1f} messages, "
         f"{summary.message_bytes / 1024:.1f} KiB per decision",
-        "Fallbacks": fallbacks or "none",
-        "Processes": f"{summary.deaths} deaths, {summary.restarts} restarts"
-        + recovery * (summary.restarts > 0),
     }
+    lines = runtime_lines(summary, allocation)
     if summary.shadow:
         rows = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
         amounts = ", ".join(f"{name} {amount:.4g} (actual {applied:.4g})" for name, amount, applied in rows)
@@ -246,11 +205,6 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         lines["Estimate"] = (
             f"the agents' grants would have earned {abs(summary.shadow_gain):.3g} {more} per decision. This "
             "is an overestimate, because waiting work is counted again in every step"
-        )
-    if summary.learned_messages:
-        lines["Exchanged"] = (
-            f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
-            f"{summary.missed_messages:.2f} arrived late"
         )
     if summary.episodes:
         efficiency = np.mean([episode["efficiency"] for episode in summary.episodes])
@@ -296,7 +250,3 @@ def format_summary(summary: Summary) -> str:
 def format_lines(lines: Mapping[str, str]) -> str:
     """Return texts beside their labels, in two columns."""
     return "\n".join(f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in lines.items())
-
-
-def _percentile(values: Collection[float], percent: float) -> float:
-    return float(np.percentile(list(values), percent)) if values else 0.0

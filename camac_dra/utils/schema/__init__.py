@@ -52,7 +52,7 @@ class About(Section):
 class CoordinationConfig(Section):
     """How agents agree on their requests, and how conflicts are resolved.
 
-    This section is ignored if ``environment.factory`` is set.
+    With ``environment.factory``, only ``message_timeout`` applies.
     """
 
     protocol: Literal["none", "centralized", "distributed_consensus", "gossip"] = setting(
@@ -467,7 +467,7 @@ _DEPENDENT[If.ALLOCATION] += [  # these sections describe the allocation problem
         for name in EnvironmentConfig.model_fields
         if name not in (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS)
     ),
-    *(f"coordination.{name}" for name in CoordinationConfig.model_fields),
+    *(f"coordination.{name}" for name in CoordinationConfig.model_fields if name != "message_timeout"),
 ]
 
 __all__ = [

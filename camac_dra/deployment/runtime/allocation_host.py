@@ -1,6 +1,4 @@
-"""The agent process: loads the policy, computes its agents' actions and runs the agreement protocol.
-
-`AgentHost` holds the logic and needs no Ray; `AgentActor` wraps it as a Ray actor for one or more agents.
+"""The agent process of the allocation problem: computes its agents' actions and runs the agreement protocol.
 
 Axes: n agents of one process, R resources, K capacity groups.
 """
@@ -8,75 +6,38 @@ Axes: n agents of one process, R resources, K capacity groups.
 from __future__ import annotations
 
 import contextlib
-import pickle
-import time
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
-from functools import partial
-from typing import Any, Protocol
+from dataclasses import replace
+from typing import Any
 
 import numpy as np
-import ray
-import torch
 
 from camac_dra.coordination.agreement import (
     OBJECTIVES,
     TOPIC,
-    Channel,
     CommunicationCost,
-    MessageFaults,
     Negotiator,
     play_together,
 )
-from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.coordination.plant_state import PlantState
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
-from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
-from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
+from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.market import capacity_per_served_unit, price_at
+from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Decider, SilentDecider
-from camac_dra.training.online_learning import LearnerState, OnlineSettings, make_online_learner
+from camac_dra.training.online_learning import make_online_learner
 from camac_dra.utils.errors import BusClosedError
-from camac_dra.utils.machine import keep_freed_memory
-from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.environment import EnvironmentConfig
-
-_MESSAGE_TIME_SHARE = 0.5  # fraction of a decision's time budget for exchanging learned messages
 
 
-class BatchPolicy(Protocol):
-    """A picklable policy that acts for a batch of agents, such as `models.JointPolicy`."""
-
-    def actions(
-        self, observations: np.ndarray, agents: Sequence[int] | np.ndarray | None = None
-    ) -> np.ndarray:
-        """Return the actions (1, n, *action_shape) of n agents, given their observations (1, n, *shape)."""
-        ...
-
-
-@dataclass(frozen=True)
-class HostSpec:
-    """The arguments needed to start or restart an agent process."""
-
-    agents: tuple[int, ...]  # indices of the hosted agents
-    environment: EnvironmentConfig
-    coordination: CoordinationConfig
-    policy: BatchPolicy
-    mailboxes: Mapping[str, str]  # maps each agent to its process's mailbox on the bus
-    faults: MessageFaults | None = None
-    learning: OnlineSettings | None = None  # None: the weights are frozen
-    learned: LearnerState | None = None  # learner state to resume from
-
-
-class AgentHost:
+class AgentHost(Host):
     """Runs the n agents of one process, computing all their actions in one forward pass.
 
     In the agreement protocol, which fits the agents' requests to the capacity, the n agents act together as
@@ -88,11 +49,9 @@ class AgentHost:
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
         """Load the policy and register with the bus."""
+        super().__init__(spec, bus)
         environment = spec.environment
         coordination = spec.coordination
-        agents = spec.agents
-        self.agent_indices = np.array(agents)  # (n,)
-        self._policy = spec.policy
         self._learner = _make_learner(spec)
         self._decider = _make_decider(spec.policy, self.agent_indices)
         constraints = Constraints.from_config(environment)
@@ -106,62 +65,51 @@ class AgentHost:
         self._environment = environment
         self._topology = topology
         self._mailboxes = spec.mailboxes
-        self._mailbox = spec.mailboxes[environment.agent_ids[agents[0]]]
-        self._bus = bus
-        bus.register(self._mailbox)
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
-        self._episode_start = 0
-        make_channel = partial(Channel, agents, spec.mailboxes, bus=bus, faults=spec.faults)
-        self._exchange: MessageExchange | BroadcastExchange | None = None
-        if self._decider.audience == "neighbours":
-            self._exchange = MessageExchange(make_channel(topic=MESSAGES), environment, topology)
-        elif self._decider.audience == "everyone":
-            self._exchange = BroadcastExchange(make_channel(topic=BROADCASTS))
+        self._open_exchange(self._decider.audience)
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(
-                make_channel(topic=TOPIC), coordination, topology, constraints, bids=self._bids
+                self._make_channel(topic=TOPIC), coordination, topology, constraints, bids=self._bids
             )
 
-    def decide(self, inputs: DecisionInputs) -> AgentAnswer:
+    def _answer(self, inputs: DecisionInputs, started: float) -> AgentAnswer:
         """Compute the resource requests of this process's agents for one step.
 
         If the agents learn online, the answer also reports their learning progress.
         """
-        if inputs.episode_start != self._episode_start:
-            self._begin_episode(inputs.episode_start)
-        with self._bus.batched():
-            if self._learner is None:
-                return self._decide(inputs)
-            progress = self._learner.collect()
-            with self._learner.deciding():
-                answer = self._decide(inputs)
+        if self._learner is None:
+            return self._decide(inputs, started)
+        progress = self._learner.collect()
+        with self._learner.deciding():
+            answer = self._decide(inputs, started)
         return replace(answer, progress=progress, updating=self._learner.updating)
 
     def finish_update(self, seconds: float) -> LearningProgress | None:
         """Wait at most ``seconds`` for a learning update to finish; return the agents' learning progress."""
         return None if self._learner is None else self._learner.finish(seconds)
 
-    def _begin_episode(self, step: int) -> None:
-        """Reset the hidden state and the negotiated price for an episode that starts at ``step``."""
-        self._episode_start = step
-        if isinstance(self._policy, JointPolicy):
-            self._policy.reset()
+    def _neighbours(self) -> tuple[np.ndarray, np.ndarray]:
+        index, weight = self._topology.neighbor_arrays(self._environment.max_neighbors)
+        return index, edge_delays(weight, self._environment.message_delay)
+
+    def _begin_episode(self) -> None:
+        """Reset the hidden state and the negotiated price."""
+        super()._begin_episode()
         if self._negotiator is not None:
             self._negotiator.level = np.zeros_like(self._negotiator.level)
 
-    def _decide(self, inputs: DecisionInputs) -> AgentAnswer:
+    def _decide(self, inputs: DecisionInputs, started: float) -> AgentAnswer:
         """Compute the agents' actions, then run the agreement protocol on the resulting requests."""
-        started = time.monotonic()
-        state = inputs.state
+        state: PlantState = inputs.state
         self._cut = inputs.cut
         self._sync.update({"agents": self.agent_indices, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # a closed bus must not block the decision
             self._sync.tick(self._decisions)
         self._decisions += 1
-        actions, message_cost = self._act(inputs, started + _MESSAGE_TIME_SHARE * inputs.seconds)
+        actions, message_cost = self._act(inputs, started)
         intended = self._reader.from_agent_actions(
             actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
@@ -206,9 +154,9 @@ class AgentHost:
             "neighbor_states": states,
         }
 
-    def _act(self, inputs: DecisionInputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
+    def _act(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
         """Return the agents' actions (n, *action_shape) and the cost of the messages that preceded them."""
-        state = inputs.state
+        state: PlantState = inputs.state
         observations = state.observations
         if self._bids and self._negotiator is not None:
             needed = 1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
@@ -218,10 +166,7 @@ class AgentHost:
             self._learner.observe(state.step, observations)
             decider = self._learner.decider
         prepared = decider.prepare(observations[None])
-        if self._exchange is None:
-            return decider.act(prepared, None)[0], CommunicationCost()
-        assert prepared.message is not None
-        heard, cost = self._exchange.run(prepared.message, inputs, deadline)
+        heard, cost = self._exchange_messages(prepared, inputs, started)
         return decider.act(prepared, heard)[0], cost
 
 
@@ -241,18 +186,3 @@ def _make_learner(spec: HostSpec) -> BackgroundLearner | None:
     if spec.learned is not None:
         learner.set_state(spec.learned)
     return BackgroundLearner(learner)
-
-
-@ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would store 100,000 task events
-class AgentActor(AgentHost):
-    """An `AgentHost` that runs as a Ray actor with one thread. It needs no setup call after it starts."""
-
-    def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
-        torch.set_num_threads(1)
-        if spec.learning is not None:
-            keep_freed_memory()
-        super().__init__(spec, bus)
-
-    def decide_pickled(self, inputs: bytes) -> bytes:
-        """Call `decide` with pickled inputs and answer: Ray passes bytes much faster than objects."""
-        return dumps(self.decide(pickle.loads(inputs)), portable=True)

@@ -1,0 +1,246 @@
+"""The parts of the decision loop that all problems share: the bus, the agent processes, pacing and faults."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import math
+import time
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Generic, Self, TypeVar
+
+import numpy as np
+
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.fleet import Fleet
+from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
+from camac_dra.deployment.runtime.placement import usable_cores
+from camac_dra.deployment.runtime.plant_thread import count_problem
+from camac_dra.utils.errors import ConfigurationError, OutputError, PlantError
+from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
+
+_STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
+_STARTUP_SECONDS = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
+_AGENTS_TIME_SHARE = 0.8  # of the message timeout; the rest lets the answers arrive in time
+
+_log = logging.getLogger(__name__)
+
+SummaryType = TypeVar("SummaryType")
+Report = Callable[[int, dict[str, float]], None]
+"""Callback that receives the index of a decision and its metrics by TensorBoard tag."""
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """Runtime options of a deployment."""
+
+    agents_per_actor: int | None = 1  # None: one process per cluster core
+    quorum: float = 0.5  # fraction of present agents that must answer, or all get their fair share
+    patience: float = 3.0  # silence before a process is replaced, in message timeouts (at least 5 s)
+    interval: float = 0.0  # minimum seconds between decisions in `run`
+    shadow: bool = False  # decide without writing to the plant
+    chaos: ChaosSpec = field(default_factory=ChaosSpec)
+    outage: float = 180.0  # maximum seconds to wait for the plant, or for the next process to start
+
+    def __post_init__(self) -> None:
+        """Raise `ConfigurationError` if an option is out of range."""
+        for name, value, is_valid, rule in (
+            (
+                "agents_per_actor",
+                self.agents_per_actor,
+                self.agents_per_actor is None or self.agents_per_actor >= 1,
+                "at least 1",
+            ),
+            ("quorum", self.quorum, 0.0 <= self.quorum <= 1.0, "from 0 to 1"),
+            (
+                "interval",
+                self.interval,
+                0.0 <= self.interval < math.inf,
+                "a finite number of seconds of at least 0",
+            ),
+            ("patience", self.patience, 1.0 <= self.patience < math.inf, "a finite number of at least 1"),
+            ("outage", self.outage, 0.0 < self.outage < math.inf, "a finite number of seconds above 0"),
+        ):
+            if not is_valid:
+                raise ConfigurationError(f"{name} must be {rule}, got {value}")
+
+
+class DecisionLoop(ABC, Generic[SummaryType]):
+    """Runs agents as Ray actors on a message bus. Call `run` or `step`, then `close`. Not thread-safe.
+
+    Attributes:
+        fleet: the agent processes.
+        bus: the agents' message bus.
+    """
+
+    def __init__(
+        self,
+        agents: Sequence[str],
+        policy: BatchPolicy | None,
+        host: type[Host],
+        environment: EnvironmentConfig,
+        coordination: CoordinationConfig,
+        options: Options,
+        report: Report | None,
+        say: Callable[[str], None],
+        learning: LearningStore | None = None,
+    ) -> None:
+        """Start the bus, and processes that each run a ``host``. Without a ``policy``, Ray is not needed.
+
+        Raises:
+            FleetError: the agent processes fail to start.
+        """
+        self.options = options
+        self._agents = list(agents)
+        self._timeout = coordination.message_timeout
+        self._report = report
+        self._learning = learning
+        self._stop: Callable[[], bool] = lambda: False
+        self._episode_start = 0
+        self._cut: frozenset[str] = frozenset()
+        self._members: list[np.ndarray] = []  # the agents of each process
+        specs = []
+        if policy is not None:
+            count = len(agents)
+            processes = _count_processes(count, options.agents_per_actor)
+            say(f"Starting {count} agent{'s' * (count > 1)} in {processes} process{'es' * (processes > 1)}")
+            self._members = np.array_split(np.arange(count), processes)
+            # Each process uses the mailbox of its first agent.
+            mailboxes = {agents[agent]: agents[members[0]] for members in self._members for agent in members}
+            shared = (environment, coordination, policy, mailboxes, options.chaos)
+            specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
+        self._start(specs, coordination.max_queue_size, say)
+        self._started = time.monotonic()
+        self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)
+
+    def _start(self, specs: list[HostSpec], max_queue_size: int, say: Callable[[str], None]) -> None:
+        """Start the bus and the agent processes; on failure, stop both again."""
+        with contextlib.ExitStack() as cleanup:
+            self.bus = MessageBus(
+                self._timeout, max_queue_size=max_queue_size, backend="ray" if specs else "local"
+            )
+            cleanup.callback(self.bus.close)
+            hang_timeout = max(self.options.patience * self._timeout, _STARTUP_SECONDS)
+            self.fleet = Fleet(specs, self.bus, hang_timeout, self.options.outage, say, self._learning)
+            cleanup.callback(self.fleet.close)
+            self._cleanup = cleanup.pop_all()  # startup succeeded: defer the cleanup to `close`
+
+    @abstractmethod
+    def step(self) -> object:
+        """Make one decision and apply it."""
+
+    @abstractmethod
+    def summary(self) -> SummaryType:
+        """Return a summary of all decisions so far."""
+
+    def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> SummaryType:
+        """Make at most ``decisions`` more decisions, and return a summary of all decisions so far.
+
+        The loop calls ``stop()`` before each decision, and ends early if the result is true.
+
+        Raises:
+            PlantError: the plant kept failing for longer than `Options` allows. The decisions made before
+                the failure remain recorded.
+        """
+        self._stop = stop
+        try:
+            self._run(decisions, stop)
+        except PlantError:
+            self._collect_learning()
+            raise
+        self._collect_learning()
+        return self.summary()
+
+    def close(self) -> None:
+        """Stop the agents, the bus and the background threads."""
+        self._cleanup.close()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _is_stopped(self) -> bool:
+        return self._stop()
+
+    def _run(self, decisions: int, stop: Callable[[], bool]) -> None:
+        for _ in range(decisions):
+            if stop():
+                break
+            started = time.monotonic()
+            try:
+                self.step()
+            except PlantError:
+                if stop():  # the stop request cut the wait short
+                    break
+                raise
+            self._pause(started + self.options.interval, stop)
+
+    @staticmethod
+    def _pause(until: float, stop: Callable[[], bool]) -> None:
+        """Sleep until the monotonic time ``until``, or until ``stop()`` is true."""
+        while (left := until - time.monotonic()) > 0.0 and not stop():
+            time.sleep(min(left, _STOP_POLL_SECONDS))
+
+    def _collect_learning(self) -> None:
+        if self._learning is not None:
+            self.fleet.finish_updates(self._timeout, all_processes=True)
+
+    def _inject_faults(self) -> None:
+        """Inject the faults that are due."""
+        for name, target in self._chaos.due(time.monotonic() - self._started):
+            if name == "kill_agents":
+                self.fleet.kill(target)
+            elif name == "kill_bus":
+                self.bus.kill_shard(target)
+            else:
+                self._cut = target
+
+    def _ask_agents(self, state: Any) -> dict[int, AgentAnswer]:
+        """Send each idle process ``state.of`` its agents; return the answers that arrive in time."""
+        seconds = _AGENTS_TIME_SHARE * self._timeout
+        members = self._members
+        gone = frozenset(self._agents[agent] for process in self.fleet.dead for agent in members[process])
+        inputs = {
+            process: DecisionInputs(state.of(members[process]), seconds, gone, self._cut, self._episode_start)
+            for process in self.fleet.idle
+        }
+        return self.fleet.request_decisions(inputs, self._timeout)
+
+    def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:
+        """Report a decision's metrics, together with those of the processes, the bus and online learning."""
+        if self._report is None:
+            return
+        fleet = self.fleet
+        runtime = {
+            "processes/alive": len(fleet) - len(fleet.dead),
+            "processes/deaths": fleet.deaths,
+            "processes/restarts": len(fleet.recoveries),
+            **{f"bus/{name}": float(value) for name, value in self.bus.stats(shards=False).items()},
+            **({} if self._learning is None else self._learning.pop_metrics()),
+        }
+        with self._suppress_output_errors():
+            self._report(step, {**metrics, **runtime})
+
+    def _note_problem(self, problem: str) -> None:
+        """Count a problem that does not end the deployment, and warn of its first occurrence."""
+        if count_problem(self.fleet.problems, problem):
+            _log.warning("%s", problem)
+
+    @contextlib.contextmanager
+    def _suppress_output_errors(self) -> Iterator[None]:
+        """Log and suppress output errors, so that a full disk does not stop the deployment."""
+        try:
+            yield
+        except OutputError as error:
+            self._note_problem(str(error))
+
+
+def _count_processes(agents: int, per_actor: int | None) -> int:
+    return min(agents, usable_cores()) if per_actor is None else math.ceil(agents / per_actor)

@@ -1,0 +1,53 @@
+"""Passes a deployment's metrics to TensorBoard, the report and the screen."""
+
+from __future__ import annotations
+
+import time
+from collections import deque
+from collections.abc import Callable, Mapping
+
+from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter
+
+REWARD = "environment/reward"  # the tag of a step's total reward in a third-party environment
+_MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
+
+
+class Reporter:
+    """Logs each decision's metrics for TensorBoard and the HTML report, and prints progress periodically.
+
+    Attributes:
+        figures: the amounts granted, or the rewards, in the latest decisions. The HTML report plots them.
+    """
+
+    def __init__(
+        self,
+        say: Callable[[str], None],
+        steps: int,
+        learning: LearningStore | None,
+        writer: EventWriter | None,
+    ) -> None:
+        self.figures: deque[Mapping[str, float]] = deque(maxlen=_MAX_PLOTTED_DECISIONS)
+        self._say = say
+        self._steps = steps
+        self._learning = learning
+        self._writer = writer
+        self._last_line = time.monotonic()
+
+    def __call__(self, step: int, metrics: dict[str, float]) -> None:
+        """Take the metrics of one decision, keyed by TensorBoard tag."""
+        self.figures.append(
+            {tag: metrics[tag] for tag in metrics if tag.startswith(("granted/", "applied/", REWARD))}
+        )
+        if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
+            self._last_line = time.monotonic()
+            self._say(f"{step + 1} of {self._steps} decisions: {self._format_progress(metrics)}")
+        if self._writer is not None:
+            self._writer.add_scalars(metrics, step)
+
+    def _format_progress(self, metrics: Mapping[str, float]) -> str:
+        if self._learning is not None:
+            return f"{self._learning.accepted:,} of {self._learning.updates:,} updates accepted"
+        milliseconds = 1000.0 * metrics["decision/latency"]
+        reward = metrics[REWARD if REWARD in metrics else "allocation/reward"]
+        return f"reward {reward:.4g}, latency {milliseconds:.0f} ms"
