@@ -26,6 +26,8 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.schema.model import ENTITY_MODELS
 
+_DYNAMICS = "environment.dynamics"
+
 logger = logging.getLogger(__name__)
 
 
@@ -94,6 +96,16 @@ def check_training_setup(
         return mapping
 
     trained = check(config)
+    _check_evaluation_variants(config, trained, check)
+    if team is None:
+        task_for(config).check_episodes()
+    return trained
+
+
+def _check_evaluation_variants(
+    config: Config, trained: PolicyMapping, check: Callable[[Config], PolicyMapping]
+) -> None:
+    """Reject a validation or test environment that fails ``check``, or that does not fit ``trained``."""
     has_data_sizes = dynamics_class(config.environment).data_sizes(config.environment)
     if has_data_sizes:
         _check_size_independence(config)
@@ -101,7 +113,7 @@ def check_training_setup(
         try:
             differing = trained.differences(check(variant))
         except ConfigurationError as error:
-            if config.environment.factory is None:
+            if setting == _DYNAMICS:  # its errors name their own settings
                 raise
             raise ConfigurationError(f"{setting}: with these options, {error}") from error
         if has_data_sizes:
@@ -113,19 +125,13 @@ def check_training_setup(
                 f"{setting}: evaluation must use the same agents, resources, observations and actions as "
                 f"training, but these differ: {'; '.join(differing.values())}"
             )
-    return trained
 
 
 def _evaluation_variants(config: Config) -> dict[str, Config]:
     """Return the configurations of validation and the test that differ from training's, by their setting."""
-    problem = config.environment
-    if problem.factory is None:
-        return {} if config.held_out() == config else {"environment.dynamics": config.held_out()}
-    variants = {
-        "environment.validation_options": config.for_validation(),
-        "environment.test_options": config.held_out(),
-    }
-    return {setting: variant for setting, variant in variants.items() if config.value_at(setting)}
+    test_setting = "environment.test_options" if config.environment.test_options else _DYNAMICS
+    variants = {"environment.validation_options": config.for_validation(), test_setting: config.held_out()}
+    return {setting: variant for setting, variant in variants.items() if variant != config}
 
 
 def _check_size_independence(config: Config) -> None:

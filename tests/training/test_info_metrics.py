@@ -16,7 +16,7 @@ from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.evaluation.competition import comparable_score
-from camac_dra.training.evaluation.foreign import run_baseline
+from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
@@ -144,6 +144,26 @@ def test_a_restored_episode_keeps_its_sums_and_the_next_starts_from_zero():
     restored.set_state(env.get_state())
     episodes = [episode for _ in range(2 * STEPS - 1) for episode in restored.step(actions).episodes]
     assert [(e["info/delay"], e["info/steps"], e["steps"]) for e in episodes] == [(STEPS, 70, STEPS)] * 2
+
+
+def noting_tictactoe():
+    """Return a game that reports each player's final reward in its infos."""
+    game = pytest.importorskip("pettingzoo.classic.tictactoe.tictactoe").raw_env()
+    move = game.step
+
+    def step(action):
+        move(action)
+        game.infos = {agent: {"points": game.rewards[agent]} for agent in game.agents}
+
+    game.step = step
+    return game
+
+
+def test_a_turn_based_game_reports_every_players_last_infos():
+    factory = ForeignFactory(f"{__name__}.noting_tictactoe", metrics={"points": "last"})
+    episodes = run_policy(RandomPolicy(), factory, 3, 0)
+    assert episodes.returns.any()
+    np.testing.assert_array_equal(episodes.agent_metrics["points"], episodes.returns)
 
 
 def homing(env, observations):

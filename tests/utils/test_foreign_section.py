@@ -24,6 +24,8 @@ def test_config_with_an_environment_factory_survives_saving_and_loading(tmp_path
     assert set(as_dict(config)["environment"]) == {
         "factory",
         "factory_options",
+        "validation_options",
+        "test_options",
         "competitive",
         "baselines",
         "metrics",

@@ -15,6 +15,7 @@ from camac_dra.environment.foreign.gymnasium_envs import (
     TupleEnvironment,
     dict_keys,
 )
+from camac_dra.environment.foreign.spaces import MASK
 from camac_dra.environment.foreign.values import copy_data
 
 
@@ -84,12 +85,17 @@ class TurnBasedGame:
             for agent in game.agents
             if truncations[agent] and not terminations[agent]
         }
+        last_infos = {  # which the API shows on a finished player's last turn, when it has no action to mask
+            agent: {key: value for key, value in game.infos.get(agent, {}).items() if key != MASK}
+            for agent in self.agents + self.waiting
+            if terminations.get(agent) or truncations.get(agent)
+        }
         if cut_off:
             self.agents = []
             self.waiting = []
         else:
             observations |= self._begin_turn()
-        return observations, rewards, terminations, truncations, self._infos()
+        return observations, rewards, terminations, truncations, last_infos | self._infos()
 
     def state(self) -> Any:
         """Return the game's global state, or raise ``NotImplementedError`` if it has none."""

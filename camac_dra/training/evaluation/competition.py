@@ -284,7 +284,7 @@ class CompetitiveComparison(ForeignComparison):
         finding = Finding(
             f"{title}: {self.num_episodes} test episodes per side, from the evaluation seed",
             *self.headline(),
-            [SINGLE_RUN_NOTE],
+            [*self.caveats(), SINGLE_RUN_NOTE],
             sections=[PageSection("Results by side", self.caption().splitlines(), table=table)],
         )
         return Page([finding])

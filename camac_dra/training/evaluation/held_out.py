@@ -1,7 +1,7 @@
-"""The one place that decides whether test episodes are held out, and how many of them are distinct.
+"""Decides whether a scenario's test episodes are held out, and how many of them are distinct.
 
 Recorded data are compared by content, see `Dynamics.data_records`. Generated episodes are held out by their
-seed, unless nothing in them is random.
+seed, unless nothing in them is random. For third-party environments, see `repeats`.
 
 Axes: E test episodes, B episodes of a batch, J records.
 """
@@ -42,6 +42,11 @@ class DataAudit:
     def held_out(self) -> bool | None:
         """Whether none of the played data are training data, or None if that is unknown."""
         return None if self.num_trained_on is None else not self.num_trained_on
+
+    @property
+    def is_one_episode(self) -> bool:
+        """Whether several episodes all replay one instance."""
+        return len(set(self.instances)) == 1 < len(self.instances)
 
     @property
     def adjective(self) -> str:

@@ -87,6 +87,9 @@ class Task(ABC):
     def check_env(self, env: VectorMultiAgentEnvironment) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if the configured model cannot learn in ``env``, from `make_env`."""
 
+    def check_episodes(self) -> None:  # noqa: B027 (optional)
+        """Warn if the episodes of training or validation repeat each other."""
+
     def check_summed_rewards(self, setting: str) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if agents cannot learn from summed rewards, as ``setting`` demands."""
 
@@ -124,8 +127,11 @@ class Task(ABC):
         episodes = self.config.training.evaluation_episodes
         return (
             f"Comparing with {self.describe_baselines(heuristics)} "
-            f"on {episodes} {self.audit().adjective} episode{'s' * (episodes > 1)}"
+            f"on {episodes} {self._adjective()} episode{'s' * (episodes > 1)}"
         )
+
+    def _adjective(self) -> str:
+        return self.audit().adjective
 
     def describe_deployment(self) -> str | None:
         """Return a note on the part of the test data that a deployment plays, if it needs one."""

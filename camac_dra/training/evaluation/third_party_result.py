@@ -15,6 +15,7 @@ import numpy as np
 from camac_dra.environment.foreign import group_of
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import action_mode_notes
+from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_HEADLINE, Verdict
@@ -27,6 +28,7 @@ from camac_dra.utils.schema.model import MOST_LIKELY
 NOTES = "Returns are undiscounted and cover the agents that took part. The team return is their sum."
 NUMBERED = "(numbered)"  # the group of agents whose names are numbers
 _BOOTSTRAP_SEED = 0
+_ROUNDING = 1e-6  # relative; a network's outputs depend on their place in the batch
 
 
 @dataclass(frozen=True)
@@ -89,15 +91,23 @@ class ForeignComparison(ComparisonResult):
     seed: int
     action_mode: str = MOST_LIKELY  # of the trained policy
     score_metric: ScoreMetric | None = None  # decides in place of the return
+    audit: DataAudit = UNAUDITED
 
     @cached_property
     def verdict(self) -> Verdict:
         """The verdict against the baseline with the highest mean score, and the untrained agents."""
         (subject, scores), *others = self.scores()
-        verdicts = {name: Verdict.of(subject, name, scores - theirs) for name, theirs in others}
+        verdicts = {name: Verdict.of(subject, name, self._leads(scores, theirs)) for name, theirs in others}
         control = verdicts.pop(UNTRAINED, None)
         verdict = min(verdicts.values(), key=lambda verdict: verdict.lead).controlled_by(control)
-        return replace(verdict, unit=f"in {self.score_metric.key}") if self.score_metric else verdict
+        unit = f"in {self.score_metric.key}" if self.score_metric else verdict.unit
+        return replace(verdict, unit=unit, held_out=not self.audit.num_trained_on)
+
+    def _leads(self, scores: np.ndarray, theirs: np.ndarray) -> np.ndarray:
+        """Return the lead in each episode, or only one if all repeat an episode with the same result."""
+        leads = scores - theirs
+        is_constant = np.ptp(leads) <= _ROUNDING * np.abs([scores, theirs]).max()
+        return leads[:1] if self.audit.is_one_episode and is_constant else leads
 
     def scores(self) -> list[tuple[str, np.ndarray]]:
         """Return each policy's name and its scores (E,), where more is better; the trained policy first."""
@@ -124,6 +134,8 @@ class ForeignComparison(ComparisonResult):
             "action_mode": self.action_mode,
             "score_metric": self.score_metric and self.score_metric.key,
             "score_mode": self.score_metric and self.score_metric.mode,
+            **self.audit.to_dict(),
+            "caveats": self.caveats(),
             "verdict": self.verdict.to_dict(),
             "rows": [
                 {
@@ -146,7 +158,19 @@ class ForeignComparison(ComparisonResult):
         """Return the text under the table."""
         metric = self.score_metric
         deciding = [f"The verdict follows {metric.key}, where {metric.direction}."] if metric else []
-        return "\n".join([self.verdict.text(), *deciding, self.notes(), *action_mode_notes(self.action_mode)])
+        return "\n".join(
+            [
+                self.verdict.text(),
+                *deciding,
+                *self.caveats(),
+                self.notes(),
+                *action_mode_notes(self.action_mode),
+            ]
+        )
+
+    def caveats(self) -> list[str]:
+        """Return the sentences on episodes that repeat training's or each other."""
+        return list(self.audit.caveats(trained=True))
 
     def metric_headings(self) -> list[str]:
         """Return the headings of the columns for the simulator's metrics."""
@@ -181,7 +205,7 @@ class ForeignComparison(ComparisonResult):
         finding = Finding(
             f"{title}: {self.num_episodes} test episodes, from the evaluation seed",
             *self.headline(),
-            [SINGLE_RUN_NOTE],
+            [*self.caveats(), SINGLE_RUN_NOTE],
             sections=[PageSection("Results by policy", self.caption().splitlines(), table=table)],
         )
         return Page([finding])

@@ -229,6 +229,13 @@ def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
     return result.rewards_by_resource
 
 
+def runner_seeds(seed: int, worker_index: int, env_steps: int = 0) -> tuple[int, int]:
+    """Return the seeds of a runner's episodes and of its sampled actions."""
+    entropy = [seed, worker_index, *([env_steps] if env_steps else [])]
+    env_seed, action_seed = np.random.SeedSequence(entropy).generate_state(2).tolist()
+    return env_seed, action_seed
+
+
 class EnvRunner:
     """Samples fragments with a team's policies, either in this process or as a Ray actor.
 
@@ -290,10 +297,8 @@ class EnvRunner:
 
         Both depend on the run's seed, this runner's worker index and ``env_steps``.
         """
-        entropy = [self._seed, self.worker_index, *([env_steps] if env_steps else [])]
-        env_seed, action_seed = np.random.SeedSequence(entropy).generate_state(2)
-        self.env_seed = int(env_seed)
-        self._generator.manual_seed(int(action_seed))
+        self.env_seed, action_seed = runner_seeds(self._seed, self.worker_index, env_steps)
+        self._generator.manual_seed(action_seed)
 
     def reset_episodes(self, env_steps: int) -> None:
         """Start new episodes with fresh random seeds.

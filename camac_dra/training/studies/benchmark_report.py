@@ -312,7 +312,7 @@ def _result_rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[
 
 def _data_caveats(run: Run) -> list[str]:
     """Return the sentences on test data of the run's scenario that are trained on, replayed or left out."""
-    audit = task_for(run.config, probe=False).audit()
+    audit = task_for(run.config).audit()
     return [f"{run.scenario}: {caveat}" for caveat in audit.caveats(trained=True)]
 
 

@@ -398,7 +398,7 @@ class EnvironmentConfig(ForeignProblem):
             )
 
     def held_out(self) -> EnvironmentConfig:
-        """Return the environment for evaluation, with its held-out days, traces or ``test_options``, if any."""
+        """Return the environment for evaluation, with any held-out days, traces or ``test_options``."""
         if self.factory is not None:
             return self._with_options(self.test_options)
         changed: dict[str, Any] = {"dynamics": self.dynamics.held_out()}

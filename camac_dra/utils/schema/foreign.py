@@ -143,7 +143,7 @@ class ForeignProblem(Section):
 
     def _with_options(self, options: Mapping[str, Any]) -> Self:
         """Return a copy that uses ``options`` over ``factory_options`` for every purpose."""
-        if not self.validation_options and not self.test_options:
+        if not options:
             return self
         merged = _overlay(self.factory_options, options)
         return self.model_copy(

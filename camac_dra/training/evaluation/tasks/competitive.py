@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
+from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, with_metric_score
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.errors import ConfigurationError
@@ -26,6 +27,16 @@ class CompetitiveTask(ThirdPartyTask):
         if config.environment.factory_options != self.config.environment.factory_options:
             config = config.with_value("environment.competitive", True)
         return super().variant(config)
+
+    def check_episodes(self) -> None:
+        """Warn of repeats, except in a game with one opening position, which the opponents vary."""
+        from camac_dra.training.evaluation.repeats import warn_of_repeats
+
+        warn_of_repeats(self.config, allows_one_start=True)
+
+    def _audit(self, training: Config, run: str | None) -> DataAudit:
+        audit = super()._audit(training, run)
+        return UNAUDITED if audit.is_one_episode else audit  # random opponents make the games differ
 
     def check_summed_rewards(self, setting: str) -> None:
         """Reject ``setting``, because the sides' rewards would cancel out."""

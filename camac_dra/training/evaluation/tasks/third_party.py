@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.starting_weights import with_starting_weights
@@ -63,6 +65,12 @@ class ThirdPartyTask(Task):
             warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
         env.reset(self.config.training.seed)
 
+    def check_episodes(self) -> None:
+        """Warn if the copies or the validation episodes repeat each other."""
+        from camac_dra.training.evaluation.repeats import warn_of_repeats
+
+        warn_of_repeats(self.config)
+
     def score(
         self,
         policy: RequestPolicy,
@@ -103,13 +111,26 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.foreign import compare_foreign
 
         training = self.config.training
-        return compare_foreign(
+        comparison = compare_foreign(
             self._trained(policy),
             self._tested,
             training.evaluation_episodes,
             training.evaluation_seed,
             with_starting_weights(policy),
         )
+        return replace(comparison, audit=self._audit(training_config(policy) or self.config, run))
+
+    def audit(self) -> DataAudit:
+        """Play the beginnings of the test and training episodes, to find repeats."""
+        return self._audit(self.config, None)
+
+    def _audit(self, training: Config, run: str | None) -> DataAudit:
+        from camac_dra.training.evaluation.repeats import audit_test
+
+        return audit_test(self.config, training, run)
+
+    def _adjective(self) -> str:
+        return UNAUDITED.adjective  # no audit proves these episodes held out
 
     def baselines(self) -> dict[str, Any]:
         """Evaluate random actions and ``environment.baselines``."""
