@@ -111,8 +111,8 @@ def test_documented_keys_are_those_of_a_third_party_run(tmp_path: Path) -> None:
     config = build_config({"environment": {"factory": f"{HERE}.Signals", "max_episode_length": 2}})
     comparison, _ = written_files(config, tmp_path, [])
     absent = {"optimum", "optimum_gap", "optimum_unknown_because", "left_out", "savings"}
-    absent |= {"held_out", "data_unit", "num_played", "num_unplayed", "num_trained_on"}
-    assert documented_keys("key")[0] - absent == set(comparison)
+    (added,) = documented_keys("only in a third-party environment")
+    assert documented_keys("key")[0] - absent | added == set(comparison)
     assert documented_keys("in a third-party environment's `rows`") == [set(comparison["rows"][0])]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import gymnasium
 import numpy as np
 import pytest
 from gymnasium import spaces
@@ -164,6 +165,29 @@ def test_a_turn_based_game_reports_every_players_last_infos():
     episodes = run_policy(RandomPolicy(), factory, 3, 0)
     assert episodes.returns.any()
     np.testing.assert_array_equal(episodes.agent_metrics["points"], episodes.returns)
+
+
+class Ticking(gymnasium.Env):
+    """Reports a cost in each of six steps, and asks its agent to act in every third."""
+
+    observation_space = spaces.Dict({"a": spaces.Discrete(1)})
+    action_space = spaces.Dict({"a": spaces.Discrete(2)})
+
+    def reset(self, seed=None, options=None):
+        self.time = 0
+        return {"a": 0}, {}
+
+    def step(self, actions):
+        self.time += 1
+        observations = {} if self.time % 3 else {"a": 0}
+        return observations, {"a": 0.0}, {"__all__": self.time == 6}, {}, {"a": {"cost": self.time}}
+
+
+def test_steps_in_which_nobody_acts_count():
+    episodes = run_policy(
+        RandomPolicy(), ForeignFactory(f"{__name__}.Ticking", metrics={"cost": "sum"}), 1, 0
+    )
+    assert episodes.metrics["cost"] == [21]
 
 
 def homing(env, observations):

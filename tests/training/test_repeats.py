@@ -173,6 +173,11 @@ def test_validation_days_are_compared_with_training_days(first, is_reported, war
     assert any("training episodes too" in warning for warning in warnings) == is_reported
 
 
+def test_validation_on_training_days_is_reported_if_only_the_test_has_others(warnings):
+    warn_of_repeats(build_config(settings(3, test=starting(3))))
+    assert [warning.partition(":")[0] for warning in warnings] == ["environment.validation_options"]
+
+
 @pytest.mark.parametrize(("first", "expected"), [(0, 6), (8, 2), (10, None)])
 def test_only_the_days_that_training_reaches_count(first, expected):
     assert audit(order="reset", test=starting(first)).num_trained_on == expected  # 10 days in each copy

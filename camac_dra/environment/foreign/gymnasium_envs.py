@@ -11,6 +11,7 @@ from gymnasium import spaces
 from gymnasium.wrappers import PassiveEnvChecker
 
 from camac_dra.environment.foreign.env_context import is_multi_agent_env
+from camac_dra.environment.foreign.info_metrics import MERGED_STEPS
 from camac_dra.environment.foreign.spaces import MASK
 from camac_dra.environment.foreign.values import copy_data, describe_value
 from camac_dra.utils.errors import ConfigurationError
@@ -164,6 +165,7 @@ class DictEnvironment(GymnasiumEnvironment):
         total: Step = ({}, rewards, {}, {}, {})
         observations, _, terminations, truncations, infos = total
         acting = self.agents
+        earlier_infos: list[Any] = []
         for _ in range(MAX_IDLE_STEPS):
             result = self.env.step(actions)
             if not _starts_with_dict(result, 5):
@@ -178,8 +180,11 @@ class DictEnvironment(GymnasiumEnvironment):
                 flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
                 flags.update(dict.fromkeys(self.agents, False))  # one may have left and returned
             if is_over or self.agents:
+                if earlier_infos:
+                    infos[MERGED_STEPS] = [*earlier_infos, info or {}]
                 rewards.update({a: 0.0 for a in acting if a not in rewards and a not in observations})
                 return total
+            earlier_infos.append(copy_data(info or {}))
             actions = {}
         raise ConfigurationError(
             f"no agent got an observation in {MAX_IDLE_STEPS:,} steps. To end the episode, set "

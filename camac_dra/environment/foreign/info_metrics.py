@@ -16,6 +16,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.foreign import INFO
 
 COMMON = "__common__"  # RLlib's key for the infos that belong to no agent
+MERGED_STEPS = "__steps__"  # lists the infos of each step, if several of the simulator's count as one
 _SETTING = "environment.metrics"
 _MAX_LISTED_KEYS = 50
 
@@ -53,8 +54,11 @@ class InfoMetrics:
         Raises:
             ConfigurationError: a value is not a number.
         """
-        if not self.keys:
-            return
+        if self.keys:
+            for step_infos in infos.get(MERGED_STEPS, [infos]):
+                self._add_step(envs, step_infos)
+
+    def _add_step(self, envs: int | slice, infos: Mapping[Hashable, Any]) -> None:
         common = {key: value for key, value in infos.items() if not self._holds_infos(key, value)}
         if isinstance(infos.get(COMMON), Mapping):
             common.update(infos[COMMON])

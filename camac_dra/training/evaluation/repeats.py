@@ -90,7 +90,7 @@ def warn_of_repeats(config: Config, *, allows_one_start: bool = False) -> None:
                 + ", and select other data than training's with environment.validation_options"
                 * (not problem.validation_options)
             )
-        if problem.validation_options:
+        if problem.validation_options or problem.test_options:  # else the test's audit stands for both
             audit = _audit(validation, num_episodes, selection_seed(config), config, None)
             if audit.num_trained_on:
                 warn_once(
