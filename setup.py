@@ -22,12 +22,14 @@ ENVIRONMENTS = {
     "rware": ["rware>=2.0"],
     "vmas": ["vmas>=1.5.2"],
 }
+ONNX = ["onnx>=1.24", "onnxscript>=0.7", "onnxruntime>=1.32"]  # for the command export
 TEST = [
     "pytest>=9",
     "pytest-timeout>=2.4",
     "pytest-cov>=7",
     "hypothesis>=6.100",
     "import-linter>=2.5",
+    *ONNX,
     *(requirement for extra in ENVIRONMENTS.values() for requirement in extra),
 ]
 DEV = [*TEST, "ruff>=0.15", "mypy>=1.18", "types-PyYAML", "pandas-stubs"]
@@ -103,7 +105,7 @@ setup(
         "psutil>=7",
         "urllib3>=2.2",  # the first with HTTPResponse.read1
     ],
-    extras_require={**ENVIRONMENTS, "test": TEST, "dev": DEV},
+    extras_require={**ENVIRONMENTS, "onnx": ONNX, "test": TEST, "dev": DEV},
     entry_points={"console_scripts": ["camac-dra = camac_dra.run:command"]},
     classifiers=[
         "Development Status :: 3 - Alpha",

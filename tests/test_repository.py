@@ -161,7 +161,7 @@ def test_metadata_declares_the_version_extras_license_and_python_range(
 ) -> None:
     assert metadata.version == camac_dra.__version__
     environments = {"pettingzoo", "mpe2", "lbforaging", "rware", "vmas"}
-    assert {"test", "dev", *environments} == set(metadata.metadata.get_all("Provides-Extra") or ())
+    assert {"test", "dev", "onnx", *environments} == set(metadata.metadata.get_all("Provides-Extra") or ())
     assert metadata.metadata["License"] == "MIT"
     pythons = SpecifierSet(metadata.metadata["Requires-Python"])
     assert pythons.contains("3.11")

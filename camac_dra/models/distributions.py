@@ -84,7 +84,11 @@ class ActionHead(ABC):
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
         """Convert actions to the environment's format."""
-        return actions.numpy()
+        return self.to_bounds(actions).numpy()
+
+    def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
+        """Return `to_environment` as a tensor, with operations that can be exported."""
+        return actions
 
 
 class CategoricalDistribution(ActionDistribution):
@@ -252,22 +256,19 @@ class GaussianHead(ActionHead):
         """Return Gaussians whose means and log standard deviations are ``inputs`` (2 * D, rows)."""
         return GaussianDistribution(inputs)
 
-    def to_environment(self, actions: torch.Tensor) -> np.ndarray:
+    def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
         """Map [-1, 1] to the bounds of the space. Values at or beyond -1 and 1 map exactly to the bounds."""
-        unit = actions.numpy()
-        with np.errstate(over="ignore"):
-            scaled = np.minimum(np.maximum(unit * self._half_range + self._center, self._low), self._high)
-        np.copyto(scaled, self._low, where=unit <= -1.0)
-        np.copyto(scaled, self._high, where=unit >= 1.0)
-        return scaled
+        low, high = torch.from_numpy(self._low), torch.from_numpy(self._high)
+        scaled = actions * torch.from_numpy(self._half_range) + torch.from_numpy(self._center)
+        return torch.where(actions <= -1.0, low, torch.where(actions >= 1.0, high, scaled.clamp(low, high)))
 
 
 class BidHead(GaussianHead):
     """A Gaussian action head for bids, which squashes samples into the action bounds with a sigmoid."""
 
-    def to_environment(self, actions: torch.Tensor) -> np.ndarray:
+    def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
         """Squash bids into the action bounds with a sigmoid."""
-        return super().to_environment(2.0 * actions.sigmoid() - 1.0)
+        return super().to_bounds(2.0 * actions.sigmoid() - 1.0)
 
 
 class SquashedGaussianHead(GaussianHead):
@@ -322,13 +323,13 @@ class ScoreHead(DeterministicHead):
     def __init__(self, space: spaces.Space) -> None:
         super().__init__((1,))
 
-    def to_environment(self, actions: torch.Tensor) -> np.ndarray:
+    def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
         """Map scores to bids between 0.5 and 1, so that any two bids for one unit count as a conflict.
 
         Rounding keeps equal observations tied in batches of any size. A sigmoid would tie all large scores.
         """
-        scores = np.round(actions.numpy().astype(np.float64), _SCORE_DECIMALS)
-        return (0.75 + np.arctan(scores / _SCORE_RANGE) / (2.0 * np.pi)).astype(np.float32)
+        scores = actions.double().round(decimals=_SCORE_DECIMALS)
+        return (0.75 + (scores / _SCORE_RANGE).atan() / (2.0 * math.pi)).float()
 
 
 class DeterministicLevelHead(CategoricalHead):

@@ -236,7 +236,7 @@ def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch
         ModelError: the observations have neither shape.
     """
     if observations.ndim == 2 and observations.shape[1] == num_features:
-        return observations[:, None], observations.new_ones(len(observations), 1, dtype=torch.bool)
+        return observations[:, None], observations.new_ones(observations.shape[0], 1, dtype=torch.bool)
     if observations.ndim == 3 and observations.shape[2] == num_features + 1:
         return observations[..., :-1], observations[..., -1] > 0.5
     raise ModelError(

@@ -16,7 +16,7 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -236,8 +236,23 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
     Raises:
         OutputError: the path is not writable, or the disk is full.
     """
+    with _staged(path, data):
+        pass
+
+
+def atomic_write_files(files: Mapping[Path, bytes]) -> None:
+    """Write several files as `atomic_write_bytes` does, but put none in place before all are on disk."""
+    with ExitStack() as stack:
+        for path, data in files.items():
+            stack.enter_context(_staged(path, data))
+
+
+@contextmanager
+def _staged(path: StrPath, data: bytes) -> Iterator[None]:
+    """Write a temporary file, and rename it to ``path`` if the block succeeds."""
     with output_errors(path):
         if os.path.exists(path) and not os.path.isfile(path):
+            yield
             Path(path).write_bytes(data)
             return
         target = Path(os.path.realpath(path))
@@ -250,6 +265,7 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
             if target.exists() and sys.platform != "win32":
                 shutil.copymode(target, temporary)
             _sync(temporary)
+            yield
             retry_while_open(temporary.replace, target)
             _sync(target.parent)
         except BaseException:

@@ -1,0 +1,58 @@
+"""The ``export`` command."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from typing import Any
+
+from camac_dra.cli.options import POLICY, TRUST
+from camac_dra.cli.session import local_path, prepare_session
+from camac_dra.utils.command_line import Command, check_no_settings, path_option
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.model import SAMPLED
+
+OPTIONS = {
+    "--checkpoint": {**POLICY["--checkpoint"], "required": True},
+    "--output": path_option(
+        "FILE.onnx",
+        "Write this file. Agents with different policies or spaces get one each, named FILE.NAME.onnx.",
+        required=True,
+    ),
+}
+_LISTED_AGENTS = 20
+
+
+def _export(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    if Path(args.output).suffix != ".onnx":
+        raise ConfigurationError(f"--output: must end in .onnx, got {args.output!r}")
+    prepare_session(quiet=True)
+    from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
+    from camac_dra.models.export.files import export_policy
+    from camac_dra.models.policy_loading import changed_overrides, load_policy, saved_config
+
+    folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
+    text, name = read_config_text(read_manifest(folder)), str(folder)
+    check_no_settings(args, changed_overrides(text, name, overrides))  # repeating a setting trusts its code
+    config = saved_config(text, name, overrides, trust=args.trust, unused=("environment", "coordination"))
+    policy = load_policy(folder, trust=args.trust or config)
+    files = export_policy(policy, Path(args.output))
+    print(f"Checkpoint:  {folder}")
+    for path, metadata in files.items():
+        agents = metadata["agents"]
+        rest = f", ... ({len(agents)} in all)" * (len(agents) > _LISTED_AGENTS)
+        print(f"Exported:    {path}\n  agents     {', '.join(agents[:_LISTED_AGENTS])}{rest}")
+        for kind in ("input", "output"):
+            for tensor, description in metadata[f"{kind}s"].items():
+                print(f"  {kind:<11}{tensor}: {description}")
+    if policy.action_mode == SAMPLED:
+        print(
+            "Note:        The export takes the most likely actions, but sampled ones validated better.\n"
+            "             To see what that costs, run evaluate with --action_mode most_likely."
+        )
+    return 0
+
+
+COMMAND = Command(
+    _export, "Write a trained policy as an ONNX file, which runs without this package.", {**OPTIONS, **TRUST}
+)

@@ -1,0 +1,117 @@
+"""Compares an exported graph with its policy, on random inputs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import numpy as np
+import torch
+from gymnasium import spaces
+
+from camac_dra.environment.foreign.spaces import MASK, OBSERVATION
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.distributions import MASKED_LOGIT
+from camac_dra.models.export.graph import (
+    ACTION,
+    AGENT,
+    NEIGHBOURS,
+    NEXT_STATE,
+    PRESENT,
+    SCORES,
+    STATE,
+    PolicyGraph,
+    choices,
+    parts_of,
+)
+from camac_dra.utils.errors import CapabilityError
+
+Arrays = Mapping[str, np.ndarray]
+_BATCH_SIZES = (1, 63, 64)
+_SCORE_TOLERANCE = 1e-4  # relative to the largest value; runtimes round differently
+_ACTION_TOLERANCE = 1e-6  # the same, for continuous actions from equal scores
+
+
+def random_inputs(graph: PolicyGraph, rows: int, rng: np.random.Generator) -> dict[str, np.ndarray]:
+    """Return a batch of inputs. Floats are in [0, 1), which any network accepts."""
+    return {
+        name: rng.random((rows, *spec.shape), np.float32)
+        if spec.dtype is np.float32
+        else rng.integers(spec.low, spec.high, (rows, *spec.shape), spec.dtype)
+        for name, spec in graph.inputs.items()
+    }
+
+
+def check_graph(policy: JointPolicy, graph: PolicyGraph, run: Callable[[Arrays], Arrays]) -> None:
+    """Raise ``CapabilityError`` unless ``run`` gives each row what `JointPolicy.act` gives it alone."""
+    rng = np.random.default_rng(0)
+    reference = _Reference(policy.actors, policy.team, policy.config)
+    pairs = []
+    for rows in _BATCH_SIZES:
+        inputs = random_inputs(graph, rows, rng)
+        for row, outputs in zip(_rows(inputs), _rows(run(inputs)), strict=True):
+            pairs.append((outputs, reference.outputs(graph, row, outputs[SCORES])))
+    for name in reversed(graph.outputs):
+        found, expected = (np.array([outputs[name] for outputs in side]) for side in zip(*pairs, strict=True))
+        tolerance = _ACTION_TOLERANCE if name == ACTION else _SCORE_TOLERANCE
+        tolerance *= expected.dtype.kind == "f"
+        found, expected = found.astype(np.float64), expected.astype(np.float64)
+        largest = np.abs(expected[expected != MASKED_LOGIT]).max(initial=0.0)
+        if found.shape != expected.shape or not np.allclose(found, expected, 0.0, tolerance * largest):
+            raise CapabilityError(
+                f"the exported graph and the policy differ in their {name}. A network must not be random, "
+                "keep a state of its own, or mix the rows of a batch"
+            )
+
+
+class _Reference(JointPolicy):
+    """A policy that records its networks' scores, and then chooses from the exported ones.
+
+    Rounding can tip a near tie, so equal actions can be demanded only for equal scores.
+    """
+
+    def outputs(self, graph: PolicyGraph, row: Arrays, exported_scores: np.ndarray) -> dict[str, Any]:
+        """Return the outputs that the graph should have for one row of inputs."""
+        self._exported_scores = torch.tensor(exported_scores)
+        agent = graph.agents[row.get(AGENT, -1)]
+        observation = _nest(graph.observation_space, OBSERVATION, row)
+        mask: Any = None
+        if MASK in row and (graph.is_masked or row[MASK].any()):
+            parts = np.split(row[MASK], np.cumsum(choices(graph.action_space))[:-1])
+            mask = tuple(part if part.any() else ~part for part in parts)
+        if graph.is_masked:
+            observation = {OBSERVATION: observation, MASK: mask}
+        state = self.hidden_state(1)[0, agent]
+        if STATE in row:
+            state.copy_(torch.tensor(row[STATE]))
+        action = self.act(
+            observation, graph.team.agent_ids[agent], mask, neighbours=_neighbours(graph, agent, row)
+        )
+        return {ACTION: action, NEXT_STATE: state.numpy().copy(), SCORES: self._scores}
+
+    def choose(self, inputs: torch.Tensor, *arguments: Any, **options: Any) -> np.ndarray:
+        self._scores = inputs[0, 0].numpy()
+        return super().choose(self._exported_scores[None, None], *arguments, **options)
+
+
+def _neighbours(graph: PolicyGraph, agent: int, row: Arrays) -> dict[str, Any]:
+    """Return the observations of an agent's present neighbours, by id."""
+    heard = {}
+    for slot, other in enumerate(graph.team.neighbours[agent] if graph.team.neighbours else ()):
+        if other >= 0 and row[PRESENT][slot]:
+            parts = {name: value[slot] for name, value in row.items() if name.startswith(NEIGHBOURS)}
+            observation = _nest(graph.neighbour_space, NEIGHBOURS, parts)
+            is_own = graph.is_masked and graph.neighbour_space is graph.observation_space
+            heard[graph.team.agent_ids[other]] = {OBSERVATION: observation} if is_own else observation
+    return heard
+
+
+def _rows(arrays: Arrays) -> list[dict[str, Any]]:
+    return [dict(zip(arrays, row, strict=True)) for row in zip(*arrays.values(), strict=True)]
+
+
+def _nest(space: Any, name: str, row: Arrays) -> Any:
+    """Assemble an observation from the inputs that hold its parts."""
+    if not isinstance(space, spaces.Dict | spaces.Tuple):
+        return row[name]
+    return {key: _nest(part, path, row) for key, path, part in parts_of(space, name)}

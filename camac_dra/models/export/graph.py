@@ -1,0 +1,247 @@
+"""`JointPolicy.act` as one torch module, from raw observations to actions in the agents' own spaces.
+
+The networks, scalers and heads are the policy's own. The conversions of ``environment/foreign`` are NumPy
+code, which the exporter cannot trace, so this file has their equivalents in torch.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from typing import Any
+
+import numpy as np
+import torch
+from gymnasium import spaces
+from torch import nn
+from torch.nn import functional
+
+from camac_dra.environment.foreign.actions import common_box
+from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.foreign.spaces import MASK, OBSERVATION
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.spaces import space_of
+from camac_dra.models.team import PolicyMapping
+from camac_dra.utils.errors import CapabilityError
+
+AGENT, STATE, ACTION, NEXT_STATE = "agent", "state", "action", "next_state"
+NEIGHBOURS, PRESENT = "neighbours", "present"
+SCORES = "scores"  # the network's outputs, which only the check reads
+
+
+@dataclass(frozen=True)
+class Input:
+    """One row of an input: its shape and dtype and, for integers, their range ``low <= value < high``."""
+
+    shape: tuple[int, ...]
+    dtype: type
+    low: Any = 0
+    high: Any = 2
+
+
+def own_spaces(team: PolicyMapping, agent: int) -> tuple[Any, Any]:
+    """Return the spaces of the observations that `JointPolicy.act` takes, and of the actions it returns."""
+    if team.own_spaces is None:
+        return spaces.Box(-np.inf, np.inf, team.environment_shape), team.action_space
+    description = team.own_spaces.descriptions[agent]
+    observation: Any = space_of(description["observation"])
+    if team.own_spaces.masked:
+        observation = observation[OBSERVATION]
+    return observation, space_of(description["action"])
+
+
+def parts_of(space: Any, name: str) -> Iterator[tuple[Any, str, Any]]:
+    """Yield the key, the input name and the space of each entry of a Dict or Tuple."""
+    for key, part in space.items() if isinstance(space, spaces.Dict) else enumerate(space):
+        yield key, f"{name}.{key}", part
+
+
+def choices(space: Any) -> list[int]:
+    """Return the number of choices of each component of a discrete space; none for another space."""
+    return np.ravel(getattr(space, "nvec", getattr(space, "n", []))).tolist()
+
+
+class PolicyGraph(nn.Module):
+    """The most likely actions of agents that share a network and their spaces, one agent's turn per row.
+
+    Attributes:
+        agents: the indices of these agents in the team. The input ``agent`` is an index into this list.
+        is_masked: whether every observation comes with a mask. If not, an all-false mask stands for none.
+        neighbour_space: of a neighbour's observation, which is flat and padded if the agents' spaces differ.
+        inputs: the arguments of `forward`, by name.
+        outputs: the names of its results.
+    """
+
+    def __init__(self, policy: JointPolicy, agents: Sequence[int]) -> None:
+        """Raise ``CapabilityError`` if a part of the observations has no tensor form."""
+        super().__init__()
+        assert policy.team is not None
+        assert policy.config is not None
+        self.team = team = policy.team
+        self.agents = list(agents)
+        self.actor = policy.actors[team.assignment[agents[0]]]
+        self.observation_space, self.action_space = own_spaces(team, agents[0])
+        self.is_masked = team.own_spaces is not None and team.own_spaces.masked
+        self.inputs = dict(_observation_inputs(self.observation_space, OBSERVATION))
+        self.neighbour_space = self.observation_space
+        if team.own_spaces is not None and not team.own_spaces.same_observations:
+            self.neighbour_space = spaces.Box(-np.inf, np.inf, (math.prod(team.environment_shape),))
+        if team.neighbours and (slots := len(team.neighbours[0])):
+            for name, spec in _observation_inputs(self.neighbour_space, NEIGHBOURS):
+                self.inputs[name] = replace(spec, shape=(slots, *spec.shape))
+            self.inputs[PRESENT] = Input((slots,), np.bool_)
+        if (team.num_ids or PRESENT in self.inputs) and len(agents) > 1:
+            self.inputs[AGENT] = Input((), np.int64, high=len(agents))
+        if choices(self.action_space) and (team.own_spaces or policy.config.environment.factory):
+            self.inputs[MASK] = Input((sum(choices(self.action_space)),), np.bool_)
+        if self.actor.memory_size:
+            self.inputs[STATE] = Input((self.actor.memory_size,), np.float32)
+        self.outputs = [ACTION, NEXT_STATE, SCORES] if STATE in self.inputs else [ACTION, SCORES]
+        self._scale_down = team.picture and _ScaleDown(team.picture)
+        self._to_own: nn.Module = nn.Identity() if team.own_spaces is None else _OwnActions(team, agents[0])
+
+    def forward(self, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
+        """Map the `inputs` to the `outputs`, all with the batch as their first axis."""
+        inputs = dict(zip(self.inputs, tensors, strict=True))
+        rows = self._network_inputs(inputs)
+        if STATE in inputs:
+            scores, *state = self.actor.step(rows, inputs[STATE])
+        else:
+            scores, state = self.actor(rows), []
+        head = self.actor.head
+        if MASK in inputs:
+            distribution = head.masked_distribution(scores, self._common_mask(inputs[MASK]).t())
+        else:
+            distribution = head.distribution(scores)
+        return self._to_own(head.to_bounds(distribution.mode())), *state, scores.t()
+
+    def _network_inputs(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
+        """Return what `PolicyMapping.network_inputs` does."""
+        rows = _flatten(self.observation_space, OBSERVATION, inputs)
+        agents = torch.tensor(self.agents)
+        agents = _look_up(agents, inputs[AGENT]) if AGENT in inputs else agents[:1].expand(rows.shape[0])
+        if self._scale_down is not None:
+            return self._with_ids(self._scale_down(rows, inputs[OBSERVATION].dtype == torch.uint8), agents)
+        rows = functional.pad(rows, (0, math.prod(self.team.environment_shape) - rows.shape[1]))
+        rows = self._with_ids(rows, agents)
+        if self.team.neighbours is None:
+            return rows.unflatten(1, self.team.observation_shape)
+        own = functional.pad(rows[:, None], (0, 1), value=1.0)
+        if PRESENT not in inputs:
+            return own
+        senders = torch.tensor(self.team.neighbours)[agents]  # (batch, M)
+        heard = self._with_ids(_flatten(self.neighbour_space, NEIGHBOURS, inputs), senders.flatten())
+        heard = functional.pad(heard, (0, 1), value=1.0).unflatten(0, (-1, senders.shape[1]))
+        return torch.cat([own, heard.masked_fill((~inputs[PRESENT] | (senders < 0))[..., None], 0.0)], 1)
+
+    def _with_ids(self, rows: torch.Tensor, agents: torch.Tensor) -> torch.Tensor:
+        return torch.cat([rows, _one_hot(agents, self.team.num_ids)], 1) if self.team.num_ids else rows
+
+    def _common_mask(self, mask: torch.Tensor) -> torch.Tensor:
+        """Convert the joined masks of an agent's components to the layout of `CommonSpaces.mask_of`."""
+        common = choices(self.team.action_space)
+        parts = [part | ~part.any(1, keepdim=True) for part in mask.split(choices(self.action_space), 1)]
+        parts = [functional.pad(part.float(), (0, max(common) - part.shape[1])) for part in parts]
+        rows = torch.cat(parts, 1)
+        padded = functional.pad(rows, (0, len(common) * max(common) - rows.shape[1]), value=1.0) > 0.0
+        if isinstance(self.action_space, spaces.Discrete) or self.is_masked:
+            return padded
+        return padded | ~mask.any(1, keepdim=True)  # without a mask, even the padding can be chosen
+
+
+def _observation_inputs(space: Any, name: str) -> Iterator[tuple[str, Input]]:
+    """Yield an input for each array of an observation."""
+    if isinstance(space, spaces.Dict | spaces.Tuple):
+        for _, path, part in parts_of(space, name):
+            yield from _observation_inputs(part, path)
+    elif choices(space):
+        high = space.start + np.reshape(choices(space), space.shape)
+        yield name, Input(space.shape, np.int64, space.start, high)
+    elif not isinstance(space, spaces.Box):
+        raise CapabilityError(
+            f"its {name} is a {type(space).__name__} space. Use Box, Discrete, MultiDiscrete or "
+            "MultiBinary, or a Dict or Tuple of them"
+        )
+    elif space.dtype == np.uint8 and Picture.of(space):
+        yield name, Input(space.shape, np.uint8, high=256)
+    else:
+        yield name, Input(space.shape, np.float32)
+
+
+def _flatten(space: Any, name: str, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
+    """Return observations as float32 (batch, F), as `flatten_observation` does."""
+    if isinstance(space, spaces.Dict | spaces.Tuple):
+        return torch.cat([_flatten(part, path, inputs) for _, path, part in parts_of(space, name)], 1)
+    values = inputs[name].reshape(-1, math.prod(space.shape))
+    if not choices(space):
+        return values.float()
+    indices = (values - torch.tensor(np.ravel(space.start).tolist())).unbind(1)
+    pairs = zip(indices, choices(space), strict=True)
+    return torch.cat([_one_hot(_look_up(torch.arange(size), index), size) for index, size in pairs], 1)
+
+
+def _look_up(table: torch.Tensor, indices: torch.Tensor) -> torch.Tensor:
+    """Return ``table[indices]``, so that the runtime rejects any index out of range, even a negative one."""
+    return table.index_select(0, indices.masked_fill(indices < 0, len(table)))
+
+
+def _one_hot(indices: torch.Tensor, size: int) -> torch.Tensor:
+    return (indices[:, None] == torch.arange(size)).float()
+
+
+class _ScaleDown(nn.Module):
+    """`Picture.scale_down` as two matrix products. ONNX's own resizing would round bytes differently."""
+
+    def __init__(self, picture: Picture) -> None:
+        super().__init__()
+        self.picture = picture
+        self.weights = []  # for the width and then the height: (before, after), and the unit of torch's int16
+        for before, after in zip((picture.width, picture.height), picture.resolution[::-1], strict=True):
+            identity = torch.eye(before, dtype=torch.float64)[None, None]
+            weights = functional.interpolate(identity, (before, after), mode="bilinear", antialias=True)[0, 0]
+            bits = max(bits for bits in range(23) if 0.5 + weights.max() * 2**bits < 2**15)
+            self.weights.append((weights, 2.0**bits))
+
+    def forward(self, rows: torch.Tensor, are_bytes: bool) -> torch.Tensor:
+        picture = self.picture
+        if picture.resolution == (picture.height, picture.width):
+            return rows
+        pixels = picture.to_channels_first(rows.double(), (picture.height, picture.width))
+        for weights, unit in self.weights:
+            if are_bytes:
+                pixels = (pixels @ (weights * unit + 0.5).floor() / unit + 0.5).floor().clamp(max=255.0).mT
+            else:
+                pixels = (pixels @ weights).mT
+        return (pixels if picture.channels_first else pixels.permute(0, 2, 3, 1)).flatten(1).float()
+
+
+class _OwnActions(nn.Module):
+    """Converts actions from the common space to one agent's, as `to_space` does."""
+
+    def __init__(self, team: PolicyMapping, agent: int) -> None:
+        super().__init__()
+        assert team.own_spaces is not None
+        everyone = [space_of(entry["action"]) for entry in team.own_spaces.descriptions]
+        self.space: Any = everyone[agent]
+        self.common: Any = team.action_space
+        self.unit_scale = not choices(self.space) and common_box(everyone) is None  # type: ignore[arg-type]
+        self.dtype = torch.from_numpy(np.zeros(0, self.space.dtype)).dtype
+
+    def forward(self, actions: torch.Tensor) -> torch.Tensor:
+        space = self.space
+        size = math.prod(space.shape)
+        actions = actions.reshape(actions.shape[0], -1)[:, :size]
+        if choices(space):
+            start = torch.tensor(np.ravel(space.start).tolist())
+            actions = actions * (actions < torch.tensor(choices(space))) + start
+        else:
+            precision = np.result_type(space.dtype, np.float32)
+            low, high = (torch.from_numpy(part.ravel().astype(precision)) for part in (space.low, space.high))
+            values = actions.to(low.dtype)
+            if self.unit_scale:
+                values = 2.0 * (low / 2.0 + (high / 2.0 - low / 2.0) * ((actions + 1.0) / 2.0).to(low.dtype))
+            values = (values if self.dtype.is_floating_point else values.round()).clamp(low, high)
+            values = torch.where(actions <= torch.from_numpy(self.common.low[:size]), low, values)
+            actions = torch.where(actions >= torch.from_numpy(self.common.high[:size]), high, values)
+        return actions.to(self.dtype).reshape(-1, *space.shape)
