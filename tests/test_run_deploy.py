@@ -230,3 +230,13 @@ def test_bad_options_are_rejected_without_writing_files(
 def test_folder_without_a_checkpoint_is_rejected(tmp_path: Path, capsys) -> None:
     assert run.main(["deploy", "--checkpoint", str(tmp_path)]) == 2
     assert "checkpoint" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_the_printed_command_deploys_the_rival_of_a_run_that_names_code(tmp_path, root, monkeypatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    changes = {**SETTINGS, "environment.reward_fn": "tests.training.test_action_modes.constant_reward"}
+    settings = [token for name, value in changes.items() for token in (f"--{name}", value)]
+    assert run.main(["train", "--quiet", "--config", f"{root}/rllib_configs/test.yaml", *settings]) == 0
+    command = load_json(tmp_path / "runs" / "t" / "comparison.json")["verdict"]["deploy_command"]
+    assert run.main([*command.split()[3:], "--quiet", "--steps", "1"]) == 0

@@ -51,6 +51,7 @@ from camac_dra.training.persistence.run_directory import (
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import available_cores, provenance
@@ -388,12 +389,14 @@ def _resumed_config(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
 ) -> tuple[Config, PolicyMapping]:
     """Return the configuration of a resumed run, and its mapping from agents to policies."""
+    name = f"{source}/{CONFIG}"
     if "online" in checkpoint.state:
+        saved = saved_config(checkpoint.config, name, {"training.check_memory": False}, trust=options.trust)
+        command = shell.join(["deploy", "--learn", "--checkpoint", str(source), *trust_arguments(saved)])
         raise CheckpointError(
             f"{source}: cannot be resumed as a training run, because this checkpoint was saved by online "
-            f"learning in a deployment. To continue learning, run: deploy --learn --checkpoint {source}"
+            f"learning in a deployment. To continue learning, run: {command}"
         )
-    name = f"{source}/{CONFIG}"
     for setting in changed_overrides(checkpoint.config, name, overrides):
         if setting not in CHANGEABLE_ON_RESUME:
             raise ConfigurationError(

@@ -302,6 +302,30 @@ def test_the_default_action_is_nearest_to_zero(case, agent, action, tmp_path):
     assert logged_actions(tmp_path, agent) == [action] * 2
 
 
+def forward(env, observations):
+    return {agent: torch.full((len(batch), 2), 0.5) for agent, batch in observations.items()}
+
+
+@pytest.mark.slow
+def test_a_baseline_of_vmas_returns_batches(tmp_path):
+    config = make_config(*PARITY["vmas"][:2], environment__baselines=[f"{__name__}.forward"])
+    with deployed(config, make_policy(config), tmp_path) as deployment:
+        deployment.fleet.late = [1]
+        assert deployment.run(2).fallback_actions == {"forward": 2}
+    assert logged_actions(tmp_path, "agent_1") == [[0.5, 0.5]] * 2
+
+
+@pytest.mark.slow
+def test_a_baseline_keeps_its_state_in_the_simulators_own_process(tmp_path):
+    config = make_config(environment__baselines=[f"{__name__}.counting"])
+    policy = make_policy(config)
+    with deployed(config.with_value("environment.own_process", True), policy, tmp_path) as deployment:
+        deployment.run(3)
+        deployment.fleet.late = [0]
+        assert deployment.run(3).fallback_actions == {"counting": 3}
+    assert logged_actions(tmp_path, "a")[3:] == [1, 2, 3]
+
+
 def test_the_default_action_respects_the_mask_of_each_component(tmp_path):
     config = make_config(*PARITY["multi-discrete"][:2])
     with deployed(config, make_policy(config), tmp_path) as deployment:
@@ -367,6 +391,7 @@ def train(folder, *arguments):
         "environment.max_episode_length": LENGTH,
         "environment.baselines": f"[{__name__}.counting]",
         "environment.metrics": "{gain: last}",
+        "environment.test_options": "{gain: 2}",
         "environment.competitive": False,
         "coordination.message_timeout": 60,
         "training.num_episodes": 4,
@@ -405,7 +430,7 @@ def test_actors_that_exchange_messages_take_the_actions_of_evaluate(run, tmp_pat
     (episode,) = summary["episodes"]
     assert (summary["learned_messages"], summary["missed_messages"], episode["steps"]) == (8, 0, LENGTH)
     assert f"mean return of {episode['return_per_agent']:.6g} per agent" in shown
-    assert "Metrics:     gain 1\n" in shown
+    assert "Metrics:     gain 2\n" in shown
     events = EventAccumulator(str(tmp_path)).Reload()
     for key in ("return_per_agent", "info/gain"):
         assert [event.value for event in events.Scalars(f"episode/{key}")] == pytest.approx([episode[key]])
@@ -444,7 +469,7 @@ def test_the_episode_finishes_if_a_process_is_killed_and_the_agents_return(tmp_p
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_a_failing_plant_ends_with_a_summary_and_an_error(run, tmp_path, capsys):
-    plant = ["--plant", f"{__name__}.Workshop", "--environment.factory_options", "{gain: 0}"]
+    plant = ["--plant", f"{__name__}.Workshop", "--environment.test_options", "{gain: 0}"]
     options = ["--agents_per_actor", "4", "--log", str(tmp_path), "--interval", "0.01"]
     assert main(["deploy", "--checkpoint", str(run), "--trust", *plant, *options]) == 1
     shown = capsys.readouterr()

@@ -68,6 +68,7 @@ class Comparison(ComparisonResult):
     action_mode: str | None = None  # of the trained agents
     audit: DataAudit = field(default_factory=DataAudit)
     has_plain_queues: bool = True  # advice on capacities, weights and queue limits fits no other scenario
+    needs_trust: bool = False  # see `Verdict`
 
     @property
     def simple_rule(self) -> Row | None:
@@ -88,10 +89,10 @@ class Comparison(ComparisonResult):
         return self._qualified(self._decide([name for name in self.left_out if name not in AGENTS], run))
 
     def _qualified(self, verdict: Verdict | None) -> Verdict | None:
-        """Return a verdict that says whether trained agents got it on held-out data."""
+        """Return a verdict that says whether trained agents got it on held-out data, and need trust."""
         if verdict is None or verdict.subject not in AGENTS:
             return verdict
-        return replace(verdict, held_out=self.audit.held_out)
+        return replace(verdict, held_out=self.audit.held_out, needs_trust=self.needs_trust)
 
     def data_caveats(self) -> list[str]:
         """Return the sentences on test data that were cut off, replayed or trained on."""

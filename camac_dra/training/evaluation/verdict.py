@@ -44,6 +44,7 @@ class Verdict:
     run: str | None  # the run from which the rival can be deployed, if any
     beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
     held_out: bool | None = True  # False if the subject was trained on the samples; None if that is unknown
+    needs_trust: bool = False  # whether the run names code, so that deploying from it needs --trust
 
     @classmethod
     def of(
@@ -125,7 +126,8 @@ class Verdict:
         """
         if self.outcome == "win" or self.run is None:
             return None
-        return _DEPLOY + separator + shell.join(["--checkpoint", self.run, "--policy", self.rival])
+        options = ["--checkpoint", self.run, *["--trust"] * self.needs_trust, "--policy", self.rival]
+        return _DEPLOY + separator + shell.join(options)
 
     def terminal_lines(self) -> list[str]:
         """Return the deploy command, if any, with an explicit line break, so that it can be pasted."""
@@ -156,7 +158,7 @@ class Verdict:
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``verdict`` section of ``comparison.json``."""
-        plain = {name: value for name, value in asdict(self).items() if name != "run"}
+        plain = {name: value for name, value in asdict(self).items() if name not in ("run", "needs_trust")}
         return {**plain, "deploy_command": self.deploy_command()}
 
     def _format(self, lead: float) -> str:

@@ -20,6 +20,7 @@ from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
+from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema.algorithms import bidding_spec
@@ -130,6 +131,7 @@ class AllocationTask(Task):
             action_mode=mode,
             audit=audit,
             has_plain_queues=dynamics_class(self.config.environment).has_patience,
+            needs_trust=bool(find_code_settings(self.config)),
         )
 
     def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
