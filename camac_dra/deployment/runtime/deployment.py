@@ -123,6 +123,24 @@ class Deployment(DecisionLoop[Summary]):
         self.last_decided: Decision | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
 
+    def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
+        """Run as `DecisionLoop.run` does, and then collect what the agents have learned.
+
+        Raises:
+            PlantError: the plant kept failing for longer than `Options` allows.
+        """
+        try:
+            self._run(decisions, stop)
+        except PlantError:
+            self._collect_learning()
+            raise
+        self._collect_learning()
+        return self.summary()
+
+    def _collect_learning(self) -> None:
+        if self._learning is not None:
+            self.fleet.finish_updates(self._timeout, all_processes=True)
+
     def step(self) -> Effect:
         """Make one decision and apply it.
 

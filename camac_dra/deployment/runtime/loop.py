@@ -144,16 +144,9 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         The loop calls ``stop()`` before each decision, and ends early if the result is true.
 
         Raises:
-            PlantError: the plant kept failing for longer than `Options` allows. The decisions made before
-                the failure remain recorded.
+            PlantError: the plant has failed for good. The decisions made before remain recorded.
         """
-        self._stop = stop
-        try:
-            self._run(decisions, stop)
-        except PlantError:
-            self._collect_learning()
-            raise
-        self._collect_learning()
+        self._run(decisions, stop)
         return self.summary()
 
     def close(self) -> None:
@@ -170,6 +163,7 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         return self._stop()
 
     def _run(self, decisions: int, stop: Callable[[], bool]) -> None:
+        self._stop = stop
         for _ in range(decisions):
             if stop():
                 break
@@ -187,10 +181,6 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         """Sleep until the monotonic time ``until``, or until ``stop()`` is true."""
         while (left := until - time.monotonic()) > 0.0 and not stop():
             time.sleep(min(left, _STOP_POLL_SECONDS))
-
-    def _collect_learning(self) -> None:
-        if self._learning is not None:
-            self.fleet.finish_updates(self._timeout, all_processes=True)
 
     def _inject_faults(self) -> None:
         """Inject the faults that are due."""
