@@ -15,7 +15,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.connectors.env_to_module import FlattenObservations, MeanStdFilter
-from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole
+from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole, MultiAgentPendulum
 from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
 from ray.tune import register_env
 
@@ -25,6 +25,7 @@ from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, network_spec, sa
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.environment.rllib_apis import TWO, Matching
 
@@ -62,8 +63,8 @@ WITH_TUPLE_ACTIONS = [
     f"{CLASSES}.six_room_env.HierarchicalSixRoomEnv",
 ]
 BRIEFLY = (
-    "--environment.max_episode_length 6 --training.num_episodes 4 --training.total_envs 2 "
-    "--training.fragment_length 12 --training.evaluation_episodes 2 --model.hidden_sizes [8]"
+    "--environment.max_episode_length 6 --training.num_episodes 4 --training.total_envs 4 "
+    "--training.fragment_length 6 --training.evaluation_episodes 2 --model.hidden_sizes [8]"
 )
 Build = Callable[[AlgorithmConfig], Algorithm]
 
@@ -99,7 +100,7 @@ def test_example_with_tuple_actions_is_refused(factory: str, tmp_path: Path, cap
     ("factory", "flags", "least"),
     [
         (CART_POLE, "--environment.max_episode_length 100 --training.num_episodes 80", 180.0),  # random: 45
-        (TWO_STEP, "--environment.max_episode_length 2 --training.num_episodes 1000", 7.0),  # random: 4.75
+        (TWO_STEP, "--environment.max_episode_length 2 --training.num_episodes 1000", 8.0),  # the optimum
     ],
     ids=["cart_pole", "two_step"],
 )
@@ -109,13 +110,22 @@ def test_example_is_learned(
     flags += " --training.total_envs 8 --training.fragment_length 32 --training.batch_size 128"
     flags += f" --training.evaluation_episodes 8 --training.trainer {trainer} --model.hidden_sizes [32]"
     assert train(tmp_path, factory, EXAMPLES[factory], f"{flags} --model.learning_rate 0.005") == 0
-    assert rewards(tmp_path)[0] >= least
+    trained, *others = rewards(tmp_path)  # random actions and the starting weights
+    assert trained >= least
+    assert trained > max(others)
+
+
+def test_recurrent_network_warns_of_turns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    warn_once.cache_clear()
+    factory = f"{CLASSES}.multi_agent.tic_tac_toe.TicTacToe"
+    assert train(tmp_path, factory, None, f"{BRIEFLY} --model.recurrent_size 4") == 0
+    assert "hidden state is cleared while it waits" in caplog.text
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
 def test_workers_know_their_place(trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
     (log := tmp_path / "log").mkdir()
-    flags = f"{BRIEFLY} --training.trainer {trainer} --training.total_envs 4 --num_workers 2"
+    flags = f"{BRIEFLY} --training.trainer {trainer} --num_workers 2"
     assert train(tmp_path, MATCHING, {"log": str(log)}, flags) == 0
     in_workers = {f"[{worker}, {index}, 2]" for worker in (1, 2) for index in (0, 1)}
     assert {path.name for path in log.iterdir()} == {*in_workers, "[0, 0, 0]"}  # and evaluation
@@ -195,6 +205,21 @@ def test_registered_lambda_trains_remotely_and_its_checkpoint_asks_for_a_path(
     assert "pass --environment.factory MODULE.FUNCTION" in caplog.text
     assert evaluate(tmp_path / "saved") == 2
     assert evaluate(tmp_path / "saved", "--environment.factory", MATCHING) == 0
+
+
+@pytest.mark.parametrize(("kind", "network"), [(PPOArrays, "attention"), (PPOConfig, "actor_critic")])
+def test_checkpoint_gives_continuous_actions_in_the_environments_range(
+    kind: type[AlgorithmConfig], network: str, build: Build, tmp_path: Path
+) -> None:
+    config = script(kind, MultiAgentPendulum, **PAIR)
+    algorithm = build(config.rl_module(rl_module_spec=network_spec(type=network, hidden_sizes=[8])))
+    algorithm.train()
+    save_policies(algorithm, tmp_path / "saved")
+    observation = torch.tensor([[0.6, 0.8, -1.0]])
+    mean = algorithm.get_module("p1").forward_inference({"obs": observation})["action_dist_inputs"][0, 0]
+    action = load_policy(tmp_path / "saved").act(observation[0].numpy(), 1)
+    assert action == pytest.approx([2.0 * mean.item()], abs=1e-5)
+    assert evaluate(tmp_path / "saved") == 0
 
 
 def test_flattened_observations_are_saved(build: Build, tmp_path: Path) -> None:

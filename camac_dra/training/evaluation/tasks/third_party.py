@@ -61,9 +61,9 @@ class ThirdPartyTask(Task):
                 f"model.type: {model.type!r} needs agents that act at the same time, but this game is "
                 "turn-based. Use dqn or actor_critic with training.team_reward"
             )
-        if env.turn_based and model.recurrent_size is not None:
-            warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
         env.reset(self.config.training.seed)
+        if env.discounts_own_moves and not env.present.all() and model.recurrent_size is not None:
+            warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
 
     def check_episodes(self) -> None:
         """Warn if the copies or the validation episodes repeat each other."""
