@@ -28,7 +28,7 @@ ON = np.ones((2, 2), int)
 
 
 def factory(name="Servers", timeout=PATIENCE, **options):
-    return ForeignFactory(f"{MODULE}.{name}", options, LENGTH, timeout)
+    return ForeignFactory(f"{MODULE}.{name}", options, LENGTH, process_timeout=timeout)
 
 
 def assert_ended(log):
@@ -151,7 +151,7 @@ from {MODULE} import Servers
 class Local(Servers):
     def strike(self, method):
         self.start_helper()
-env = ForeignFactory("__main__.Local", {{"log": {str(log)!r}}}, 4, 60.0)(1, 0)
+env = ForeignFactory("__main__.Local", {{"log": {str(log)!r}}}, 4, process_timeout=60.0)(1, 0)
 env.reset()
 os.kill(os.getpid(), signal.SIGKILL)
 """

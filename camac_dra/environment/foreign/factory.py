@@ -8,7 +8,7 @@ import re
 import shlex
 from collections.abc import Callable, Hashable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -67,6 +67,7 @@ class ForeignFactory:
     path: str
     options: Mapping[str, Any] = field(default_factory=dict)
     max_episode_length: int | None = None
+    _: KW_ONLY
     placement: Placement = field(default_factory=Placement)
     metrics: Mapping[str, str] = field(default_factory=dict)
     process_timeout: float | None = None  # seconds per call, with a process for each instance
