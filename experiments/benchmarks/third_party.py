@@ -37,9 +37,10 @@ from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.schema import Config
 
 HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent.parent))  # for experiments.penalty_game
+sys.path.append(str(HERE.parent.parent))  # for the environments in experiments/
 BENCHMARL_STEPS = 600_000
 QUICK = {"training.num_episodes": 2, "training.total_envs": 2, "training.evaluation_episodes": 2}
+HEADINGS = ["task", "score", "seeds", "random", "target", "steps", "CPU minutes", "peak GB", "published"]
 
 Result = dict[str, Any]
 
@@ -53,6 +54,7 @@ class Task:
     max_gb: float | None = None
     test_episodes: int = 1000
     per_agent: bool = False  # whether the score is the mean return of an agent, not that of the team
+    sign: float = 1  # -1 if a lower score is better
 
 
 TASKS = {
@@ -148,20 +150,20 @@ def table_row(name: str, results: list[Result], task: Task) -> str:
         mean += f" ± {stats.t.ppf(0.975, len(scores) - 1) * stats.sem(scores):.2g}"
     verdicts = []
     if task.target is not None:
-        verdicts.append(f"{task.target:g}: {'met' if min(scores) >= task.target else 'missed'}")
+        met = all(task.sign * (value - task.target) >= 0 for value in scores)
+        verdicts.append(f"{task.target:.3g}: {'met' if met else 'missed'}")
     peak_gb = max(result.get("peak_bytes", 0) for result in results) / 1e9
     if task.max_gb is not None:
         verdicts.append(f"{task.max_gb:g} GB: {'met' if peak_gb <= task.max_gb else 'missed'}")
-    ours = "random" in results[0]
     cells = [
         name,
         mean,
         ", ".join(f"{value:.3g}" for value in scores),
-        f"{np.mean([result['random'] for result in results]):.3g}" if ours else "–",
+        f"{np.mean([result['random'] for result in results]):.3g}" if "random" in results[0] else "–",
         "; ".join(verdicts) or "–",
         f"{max(result['steps'] for result in results):,}",
         f"{np.mean([result['cpu_seconds'] for result in results]) / 60:.1f}",
-        f"{peak_gb:.1f}" if ours else "–",
+        f"{peak_gb:.1f}" if peak_gb else "–",
         task.published,
     ]
     return f"| {' | '.join(cells)} |"
@@ -213,8 +215,7 @@ def main() -> None:
         folder = Path(scratch) if args.quick else args.output
         folder.mkdir(parents=True, exist_ok=True)
         results = run_missing(args, folder)
-    headings = ["task", "score", "seeds", "random", "target", "steps", "CPU minutes", "peak GB", "published"]
-    print(f"| {' | '.join(headings)} |\n{'|---' * len(headings)}|")
+    print(f"| {' | '.join(HEADINGS)} |\n{'|---' * len(HEADINGS)}|")
     for name, runs in results.items():
         print(table_row(name, runs, TASKS.get(name, Task("–"))))
     for run in results.get("tictactoe", ()):
