@@ -15,6 +15,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
+from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
@@ -254,6 +255,12 @@ def test_each_side_of_a_game_has_its_own_metrics(tmp_path):
     assert delays == {"(numbered)": STEPS, "cluster_10": STEPS}
     assert comparison["verdict"]["rival"] == "patient"
     assert "delay [95 %]" in (run / "comparison.txt").read_text()
+
+
+def test_agents_named_by_numbers_share_a_policy_with_a_name():
+    env = ForeignFactory(f"{__name__}.Junctions", {"names": ["2471", "cluster_10_24", "3208"]})(1, 0)
+    mapping = PolicyMapping.of(env, "by_group")
+    assert (mapping.policies, mapping.assignment) == (("(numbered)", "cluster_10"), (0, 1, 0))
 
 
 def test_a_key_stays_text(tmp_path):

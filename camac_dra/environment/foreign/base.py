@@ -21,6 +21,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, CheckpointError
 
 NO_SEED = -1  # in place of an episode's seed before the first reset
+NUMBERED = "(numbered)"
 EPISODES_LOST = (
     "replaying the saved seeds and actions gave different observations, so the episodes cannot "
     "be restored. Make the environment derive all its randomness from the seed passed to reset()"
@@ -69,7 +70,7 @@ class ThirdPartyEnvironment(ABC):
         The group name is the agent's id without its numeric suffix. For example, ``agent_0`` belongs to the
         group ``agent``.
         """
-        return [group_of(agent_id) for agent_id in self.agent_ids]
+        return list(map(group_label, self.agent_ids))
 
     @property
     @abstractmethod
@@ -168,6 +169,11 @@ class ThirdPartyEnvironment(ABC):
 def group_of(agent_id: str) -> str:
     """Return an agent's name without its numeric suffix."""
     return re.sub(r"_?\d+$", "", agent_id)
+
+
+def group_label(agent_id: str) -> str:
+    """Return the name of an agent's group, which is `NUMBERED` if the agent's own name is a number."""
+    return group_of(agent_id) or NUMBERED
 
 
 def draw_seed(rng: np.random.Generator) -> int:

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
+from camac_dra.environment.foreign.base import group_label
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.foreign import (
@@ -28,7 +29,6 @@ from camac_dra.training.evaluation.score_metric import METRIC_SCORE
 from camac_dra.training.evaluation.third_party_result import (
     EpisodeReturns,
     ForeignComparison,
-    group_label,
     mean_interval,
     metric_intervals,
     metric_means,

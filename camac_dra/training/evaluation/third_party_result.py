@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign import group_of
+from camac_dra.environment.foreign.base import group_label
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import action_mode_notes
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
@@ -26,7 +26,6 @@ from camac_dra.utils.schema.foreign import INFO
 from camac_dra.utils.schema.model import MOST_LIKELY
 
 NOTES = "Returns are undiscounted and cover the agents that took part. The team return is their sum."
-NUMBERED = "(numbered)"  # the group of agents whose names are numbers
 _BOOTSTRAP_SEED = 0
 _ROUNDING = 1e-6  # relative; a network's outputs depend on their place in the batch
 
@@ -228,11 +227,6 @@ class ForeignComparison(ComparisonResult):
             UNTRAINED_HEADLINE if verdict.beaten else f"The {verdict.baseline} baseline {relation} {best}."
         )
         return [answer, rival], f"{lead}, against {best} for {verdict.baseline}."
-
-
-def group_label(agent_id: str) -> str:
-    """Return the name under which results show an agent's group."""
-    return group_of(agent_id) or NUMBERED
 
 
 def mean_interval(values: np.ndarray) -> Interval:
