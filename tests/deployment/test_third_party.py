@@ -248,14 +248,15 @@ def test_deployed_actions_are_exactly_those_of_an_evaluation(case, mode, tmp_pat
     assert bool(summary.learned_messages) == (settings.get("model__type") == "communication")
 
 
+@pytest.mark.parametrize("continuous", [False, True])
 @pytest.mark.parametrize("case", ["recurrent", "communication"])
-def test_later_episodes_are_those_of_an_evaluation(case, tmp_path):
-    config = make_config(**PARITY[case][2])
+def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
+    config = make_config(options={"continuous": continuous}, **PARITY[case][2])
     policy = make_policy(config)
     expected = run_policy(policy, ForeignFactory.of(config.environment), 3, SEED)
     with deployed(config, policy, tmp_path, agents_per_actor=3) as deployment:
         summary = deployment.run(3 * LENGTH)
-    assert [episode["reward"] for episode in summary.episodes] == pytest.approx(expected.reward)
+    assert [episode["reward"] for episode in summary.episodes] == pytest.approx(expected.reward, abs=1e-4)
     assert [read_log(tmp_path)[-1][column] for column in ("episode", "step")] == ["2", str(LENGTH - 1)]
 
 

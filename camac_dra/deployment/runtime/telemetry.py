@@ -16,7 +16,6 @@ from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry, run
 from camac_dra.environment.rewards.metrics import jain_index
 
 _RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in an emptied queue
-_COSTS = ("rounds", "messages", "message_bytes")
 
 
 @dataclass(frozen=True)
@@ -160,7 +159,9 @@ class Telemetry(RuntimeTelemetry):
             jain=self.jain(),
             conflict_rate=sums["allocation/conflict"] / num_decisions,
             over_capacity=int(sums["allocation/over_capacity"]),
-            **{name: sums[f"decision/{name}"] / num_decisions for name in _COSTS},
+            rounds=sums["decision/rounds"] / num_decisions,
+            messages=sums["decision/messages"] / num_decisions,
+            message_bytes=sums["decision/message_bytes"] / num_decisions,
             granted={name: sums[f"granted/{name}"] / num_decisions for name in self._resources},
             shadow_gain=sums["allocation/shadow_gain"] / num_decisions,
             applied={name: sums[f"applied/{name}"] / num_decisions for name in self._resources},
