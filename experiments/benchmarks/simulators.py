@@ -41,7 +41,12 @@ from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.schema import Config
 
 EXAMPLES_FOLDER = HERE.parent / "simulators"
-QUICK = {"training.num_episodes": 1, "training.total_envs": 1, "training.evaluation_episodes": 1}
+QUICK = {
+    "training.num_episodes": 1,
+    "training.total_envs": 1,
+    "training.evaluation_episodes": 1,
+    "training.batch_size": 25,
+}
 RULES = "rules"
 STOCK = "stock RLlib"
 

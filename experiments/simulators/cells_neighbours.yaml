@@ -25,7 +25,7 @@ training:
   num_episodes: 480
   total_envs: 16
   fragment_length: 25
-  batch_size: 500
+  batch_size: 400
   num_epochs: 8
   gae_lambda: 0.3
   agent_ids: false
