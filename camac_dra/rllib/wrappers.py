@@ -48,7 +48,7 @@ def inspect_environment(runner: Any) -> TrainedEnvironment:
     """
     arrays = isinstance(runner, ArrayEnvRunner)
     env = runner.env.core if arrays else runner.env.unwrapped.envs[0]
-    core = env if arrays else getattr(env.unwrapped, "core", None)
+    core: Any = env if arrays else getattr(env.unwrapped, "core", None)
     if isinstance(core, VectorEnvironment):
         _check_unmodified(env, core, arrays)
         return TrainedEnvironment(

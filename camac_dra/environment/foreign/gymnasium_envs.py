@@ -136,6 +136,8 @@ class DictEnvironment(GymnasiumEnvironment):
     the agents that acted, and a single flag applies to all agents.
     """
 
+    _early_rewards: ByAgent  # paid before the episode's first action
+
     def __init__(self, env: Any) -> None:
         self._follows_rllib = is_multi_agent_env(env)
         names = _rllib_agents(env) if self._follows_rllib else dict_keys(env)
@@ -196,7 +198,7 @@ class DictEnvironment(GymnasiumEnvironment):
         self._seen = set(agents)  # in this episode
         self._done: set[Hashable] = set()
         self._lingering: set[Hashable] = set()  # done, but observed in the latest step
-        self._early_rewards: ByAgent = {}  # paid before the episode's first action
+        self._early_rewards = {}
 
     def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
         if isinstance(rewards, Mapping):
