@@ -17,7 +17,8 @@ from tests.test_benchmarks import FOLDER
 
 def junction(*bands, green):
     phases = np.zeros((MAX_PHASES, NUM_FEATURES))
-    phases[: len(bands), : len(bands[0])] = bands
+    for phase, counts in zip(phases, bands, strict=False):
+        phase[: len(counts)] = counts
     phases[: len(bands), EXISTS] = phases[green, GREEN] = 1
     return {"signal": phases.ravel()}
 
@@ -29,9 +30,10 @@ def junction(*bands, green):
         (junction([1, 0, 0, 0], [0, 0, 4, 0], green=0), 0, 1),
         (junction([0, 0, 0, 9], [0, 1, 0, 0], green=0), 1, 1),
         (junction([1, 0, 0, 0], [0, 1, 0, 0], green=1), 0, 1),
-        (junction([0, 0, 0, 0], [1, 0, 0, 0], green=0), 1, 1),
+        (junction([0, 0, 0, 0], [1, 0, 0, 0, 1], green=0), 1, 1),
+        (junction([2, 0, 0, 0, 2], [0, 2, 0, 0], green=0), 0, 1),
     ],
-    ids=["most vehicles", "platoon ahead", "too far", "tie", "lone vehicle"],
+    ids=["most vehicles", "platoon ahead", "too far", "tie", "lone vehicle", "moving first"],
 )
 def test_signal_rules(observations, of_greedy, of_look_ahead):
     assert greedy(None, observations) == {"signal": of_greedy}

@@ -14,21 +14,23 @@ STANDING, EXISTS, GREEN = range(len(BANDS), len(BANDS) + 3)
 NUM_FEATURES = GREEN + 1
 
 
-def best_phases(observations: dict[str, np.ndarray], bands: tuple[float, ...], hold: float) -> dict[str, int]:
+def best_phases(
+    observations: dict[str, np.ndarray], bands: tuple[float, ...], standing: float, hold: float
+) -> dict[str, int]:
     """Choose the phases with the highest weighted count. ``hold`` is the bonus of the phase that is green."""
     actions = {}
     for signal, observation in observations.items():
         phases = observation.reshape(MAX_PHASES, NUM_FEATURES)
-        scores = phases[:, :STANDING] @ bands + hold * phases[:, GREEN]
+        scores = phases[:, :STANDING] @ bands + standing * phases[:, STANDING] + hold * phases[:, GREEN]
         actions[signal] = int(np.where(phases[:, EXISTS], scores, -np.inf).argmax())
     return actions
 
 
 def greedy(env: Any, observations: dict[str, np.ndarray]) -> dict[str, int]:
     """Give green to the most vehicles within 50 m."""
-    return best_phases(observations, (1, 1, 0, 0), hold=0)
+    return best_phases(observations, (1, 1, 0, 0), standing=0, hold=0)
 
 
 def look_ahead(env: Any, observations: dict[str, np.ndarray]) -> dict[str, int]:
-    """Like `greedy`, but vehicles from 50 to 100 m count half, and a change must gain over half a vehicle."""
-    return best_phases(observations, (1, 1, 0.5, 0), hold=0.5)
+    """Also count half of the vehicles from 50 to 100 m, favour those that move, and keep the phase in a tie."""
+    return best_phases(observations, (1, 1, 0.5, 0), standing=-0.3, hold=0.1)
