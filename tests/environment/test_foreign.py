@@ -426,14 +426,20 @@ def test_exception_in_step_is_reported_with_the_environment_name() -> None:
         env.step(np.zeros((1, 3), int))
 
 
-def test_action_masks_for_only_some_agents_are_rejected() -> None:
+def test_only_some_agents_need_a_mask_but_a_mask_needs_an_observation() -> None:
     class SomeMasked(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             mask = {"observation": self._view, "action_mask": spaces.MultiBinary(3)}
             return spaces.Dict(mask) if agent == "blue" else self._view
 
-    with pytest.raises(ConfigurationError, match=r"of 'red' .* 'observation' and 'action_mask', got Box"):
-        ForeignVectorEnvironment(SomeMasked)
+    class OnlyMasks(Walk):
+        def observation_space(self, agent: str) -> spaces.Space:
+            return spaces.Dict(action_mask=spaces.MultiBinary(3))
+
+    plain = ForeignVectorEnvironment(Walk).single_observation_space
+    assert ForeignVectorEnvironment(SomeMasked).single_observation_space == plain
+    with pytest.raises(ConfigurationError, match=r"of 'red' .* 'observation' beside 'action_mask', got Dict"):
+        ForeignVectorEnvironment(OnlyMasks)
     assert ForeignVectorEnvironment(lambda: Walk(SPACES[2]())).action_masks is None
 
 
