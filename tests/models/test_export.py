@@ -15,6 +15,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import BaseModel, load_policy
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
@@ -41,7 +42,7 @@ VECTOR = spaces.Box(-30.0, 50.0, (3,))
 NESTED = spaces.Dict(
     load=VECTOR, pair=spaces.Tuple([spaces.Discrete(3, start=-1), spaces.MultiDiscrete([2, 3], start=[4, 0])])
 )
-MASKED = spaces.Dict(observation=NESTED, action_mask=spaces.MultiBinary(4))
+MASKED = spaces.Dict(**NESTED, action_mask=spaces.MultiBinary(4))
 SPACES = {
     "masked": ([MASKED] * 3, [spaces.Discrete(4, start=-2)] * 3),
     "levels": (
@@ -53,7 +54,7 @@ SPACES = {
         [spaces.Box(0.1, 0.3, (1,), np.float64), spaces.Box(-50, 50, (2, 2), np.int64)] * 2,
     ),
     "pictures": ([spaces.Box(0, 255, (90, 130, 1), np.uint8)], [spaces.Box(2.0, 7.0, (2,))]),
-    "plain": ([VECTOR], [spaces.Discrete(3)]),
+    "plain": ([spaces.Dict(seen=VECTOR, action_mask=spaces.MultiBinary(3))], [spaces.Discrete(3)]),
     "text": ([VECTOR, spaces.Dict(note=spaces.Text(3))], [spaces.Discrete(3)] * 2),
 }
 
@@ -129,11 +130,10 @@ def samples(space, count=ROWS):
 
 
 def nested_inputs(name, observations):
-    entries = [observation["observation"] for observation in observations]
     return {
-        f"{name}.load": np.array([entry["load"] for entry in entries]),
-        f"{name}.pair.0": np.array([entry["pair"][0] for entry in entries]),
-        f"{name}.pair.1": np.array([entry["pair"][1] for entry in entries]),
+        f"{name}.load": np.array([entry["load"] for entry in observations]),
+        f"{name}.pair.0": np.array([entry["pair"][0] for entry in observations]),
+        f"{name}.pair.1": np.array([entry["pair"][1] for entry in observations]),
     }
 
 
@@ -192,6 +192,14 @@ def test_each_agent_keeps_its_own_spaces(tmp_path, name, settings):
         np.testing.assert_allclose(actions, np.array(expected), rtol=1e-5, strict=True)
         assert len(np.unique(actions, axis=0)) > 2
     assert sorted(covered) == list(policy.team.agent_ids)
+
+
+@pytest.mark.parametrize("shape", [(280, 480, 3), (4, 85, 85), (210, 160)])
+def test_pictures_are_scaled_down_to_the_same_bytes(shape):
+    picture = Picture.of(spaces.Box(0, 255, shape, np.uint8))
+    pixels = np.random.default_rng(0).integers(256, size=(2, 1, *shape), dtype=np.uint8)
+    found = graph._ScaleDown(picture)(torch.from_numpy(pixels).flatten(1), are_bytes=True)
+    np.testing.assert_array_equal(found, picture.scale_down(pixels)[:, 0])
 
 
 def test_the_job_shops_bidders_bid_in_shops_of_any_size(tmp_path):

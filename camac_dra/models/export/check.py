@@ -27,7 +27,7 @@ from camac_dra.models.export.graph import (
 from camac_dra.utils.errors import CapabilityError
 
 Arrays = Mapping[str, np.ndarray]
-_BATCH_SIZES = (1, 63, 64)
+_BATCH_SIZES = (1, 15, *[16] * 7)  # small, because a row may be a large picture
 _SCORE_TOLERANCE = 1e-4  # relative to the largest value; runtimes round differently
 _ACTION_TOLERANCE = 1e-6  # the same, for continuous actions from equal scores
 
@@ -74,13 +74,13 @@ class _Reference(JointPolicy):
         """Return the outputs that the graph should have for one row of inputs."""
         self._exported_scores = torch.tensor(exported_scores)
         agent = graph.agents[row.get(AGENT, -1)]
-        observation = _nest(graph.observation_space, OBSERVATION, row)
+        observation = _own_observation(graph, OBSERVATION, row)
         mask: Any = None
-        if MASK in row and (graph.is_masked or row[MASK].any()):
+        if MASK in row and (row[MASK].any() or graph.is_masked or graph.action_space.shape == ()):
             parts = np.split(row[MASK], np.cumsum(choices(graph.action_space))[:-1])
             mask = tuple(part if part.any() else ~part for part in parts)
         if graph.is_masked:
-            observation = {OBSERVATION: observation, MASK: mask}
+            observation[MASK] = mask
         state = self.hidden_state(1)[0, agent]
         if STATE in row:
             state.copy_(torch.tensor(row[STATE]))
@@ -100,14 +100,19 @@ def _neighbours(graph: PolicyGraph, agent: int, row: Arrays) -> dict[str, Any]:
     for slot, other in enumerate(graph.team.neighbours[agent] if graph.team.neighbours else ()):
         if other >= 0 and row[PRESENT][slot]:
             parts = {name: value[slot] for name, value in row.items() if name.startswith(NEIGHBOURS)}
-            observation = _nest(graph.neighbour_space, NEIGHBOURS, parts)
-            is_own = graph.is_masked and graph.neighbour_space is graph.observation_space
-            heard[graph.team.agent_ids[other]] = {OBSERVATION: observation} if is_own else observation
+            is_own = graph.neighbour_space is graph.observation_space
+            observation = _own_observation(graph, NEIGHBOURS, parts) if is_own else parts[NEIGHBOURS]
+            heard[graph.team.agent_ids[other]] = observation
     return heard
 
 
 def _rows(arrays: Arrays) -> list[dict[str, Any]]:
     return [dict(zip(arrays, row, strict=True)) for row in zip(*arrays.values(), strict=True)]
+
+
+def _own_observation(graph: PolicyGraph, name: str, row: Arrays) -> Any:
+    observation = _nest(graph.observation_space, name, row)
+    return observation if graph.observation_key is None else {graph.observation_key: observation}
 
 
 def _nest(space: Any, name: str, row: Arrays) -> Any:

@@ -19,7 +19,7 @@ from torch.nn import functional
 
 from camac_dra.environment.foreign.actions import common_box
 from camac_dra.environment.foreign.pictures import Picture
-from camac_dra.environment.foreign.spaces import MASK, OBSERVATION
+from camac_dra.environment.foreign.spaces import MASK, OBSERVATION, without_mask
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.spaces import space_of
 from camac_dra.models.team import PolicyMapping
@@ -40,15 +40,12 @@ class Input:
     high: Any = 2
 
 
-def own_spaces(team: PolicyMapping, agent: int) -> tuple[Any, Any]:
+def _own_spaces(team: PolicyMapping, agent: int) -> tuple[Any, Any]:
     """Return the spaces of the observations that `JointPolicy.act` takes, and of the actions it returns."""
     if team.own_spaces is None:
         return spaces.Box(-np.inf, np.inf, team.environment_shape), team.action_space
     description = team.own_spaces.descriptions[agent]
-    observation: Any = space_of(description["observation"])
-    if team.own_spaces.masked:
-        observation = observation[OBSERVATION]
-    return observation, space_of(description["action"])
+    return space_of(description["observation"]), space_of(description["action"])
 
 
 def parts_of(space: Any, name: str) -> Iterator[tuple[Any, str, Any]]:
@@ -67,6 +64,7 @@ class PolicyGraph(nn.Module):
 
     Attributes:
         agents: the indices of these agents in the team. The input ``agent`` is an index into this list.
+        observation_key, observation_space: the results of `without_mask`.
         is_masked: whether every observation comes with a mask. If not, an all-false mask stands for none.
         neighbour_space: of a neighbour's observation, which is flat and padded if the agents' spaces differ.
         inputs: the arguments of `forward`, by name.
@@ -81,8 +79,9 @@ class PolicyGraph(nn.Module):
         self.team = team = policy.team
         self.agents = list(agents)
         self.actor = policy.actors[team.assignment[agents[0]]]
-        self.observation_space, self.action_space = own_spaces(team, agents[0])
-        self.is_masked = team.own_spaces is not None and team.own_spaces.masked
+        whole, self.action_space = _own_spaces(team, agents[0])
+        self.observation_key, self.observation_space = without_mask(whole)
+        self.is_masked = self.observation_space is not whole
         self.inputs = dict(_observation_inputs(self.observation_space, OBSERVATION))
         self.neighbour_space = self.observation_space
         if team.own_spaces is not None and not team.own_spaces.same_observations:
@@ -98,7 +97,7 @@ class PolicyGraph(nn.Module):
         if self.actor.memory_size:
             self.inputs[STATE] = Input((self.actor.memory_size,), np.float32)
         self.outputs = [ACTION, NEXT_STATE, SCORES] if STATE in self.inputs else [ACTION, SCORES]
-        self._scale_down = team.picture and _ScaleDown(team.picture)
+        self._scale_down = None if team.picture is None else _ScaleDown(team.picture)
         self._to_own: nn.Module = nn.Identity() if team.own_spaces is None else _OwnActions(team, agents[0])
 
     def forward(self, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
