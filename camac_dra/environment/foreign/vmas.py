@@ -173,7 +173,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         running = active[:, 0]  # (B,)
         self._steps += 1
         observations, agent_rewards, terminations, truncations, infos = self._call("step", actions)
-        self.info_metrics.add(slice(None), dict(zip(self.spaces.names, infos, strict=True)))
+        self.info_metrics.add(slice(None), dict(zip(self.spaces.names, infos, strict=False)))
         self._read_observations(observations)
         rewards = _to_array(torch.stack(agent_rewards, 1)).reshape(active.shape).astype(np.float64)
         rewards[~running] = 0.0
