@@ -497,7 +497,7 @@ def test_a_failing_plant_ends_with_a_summary_and_an_error(run, tmp_path, capsys)
         ("--schedule out.csv", "--schedule: this problem makes no schedules"),
         ("--plant cgroups:some/folder", "--plant: with environment.factory, must be the dotted path"),
         ("--plant nowhere.System", "--plant: "),
-        (f"--plant {OTHERS}.Signals", "belongs to another environment"),
+        (f"--plant {OTHERS}.Signals --environment.test_options {{}}", "belongs to another environment"),
     ],
 )
 def test_options_that_do_not_apply_are_refused_by_name(run, arguments, message, tmp_path, capsys):
