@@ -68,6 +68,7 @@ class Instance(CheckedEnvironment):
 
     is_usable = True
     process_bytes = 0
+    _events_seen: int  # the value of `_events` after this instance's latest call
     _open: ClassVar[WeakSet[Instance]] = WeakSet()
     _events: ClassVar[int] = 0  # constructions, resets and closes in this process
 

@@ -64,7 +64,7 @@ class InstancePool:
         """Return False if an instance has just begun an episode differently than in an earlier use."""
         if not self.keeps_instances:
             return True
-        checksum = zlib.crc32(instance.rows)
+        checksum = zlib.crc32(instance.rows.tobytes())
         return self._starts.setdefault((self._keys[instance], instance.seed), checksum) == checksum
 
     def close(self) -> None:

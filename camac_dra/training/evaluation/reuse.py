@@ -90,7 +90,7 @@ def repeatability(factory: ForeignFactory) -> Repeatability:
 @preserved_global_generators()
 def _probe(factory: ForeignFactory) -> Repeatability:
     policy = RandomPolicy()
-    actions = []
+    actions: list[np.ndarray] = []
 
     def replays(pool: InstancePool | None = None) -> bool:
         with closing(factory(1, _PROBE_SEED, autoreset=False, isolated=True, pool=pool)) as env:
