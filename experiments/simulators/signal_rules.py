@@ -32,5 +32,5 @@ def greedy(env: Any, observations: dict[str, np.ndarray]) -> dict[str, int]:
 
 
 def look_ahead(env: Any, observations: dict[str, np.ndarray]) -> dict[str, int]:
-    """Also count half of the vehicles from 50 to 100 m, favour those that move, and keep the phase in a tie."""
+    """Also count vehicles from 50 to 100 m by half, favour moving ones, and keep the phase in a tie."""
     return best_phases(observations, (1, 1, 0.5, 0), standing=-0.3, hold=0.1)
