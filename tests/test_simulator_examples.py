@@ -82,7 +82,7 @@ def test_neighbours_face_the_same_problem(name):
 @pytest.fixture
 def script(monkeypatch):
     monkeypatch.setattr(sys, "path", [str(FOLDER), *sys.path])
-    return importlib.import_module("simulators")
+    return importlib.import_module("simulator_examples")
 
 
 def test_lead_counts_the_noise_of_seeds_and_of_episodes(script):

@@ -18,7 +18,7 @@ import numpy as np
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
-from experiments.simulators.signal_rules import BANDS, EXISTS, GREEN, MAX_PHASES, NUM_FEATURES, STANDING
+from .signal_rules import BANDS, EXISTS, GREEN, MAX_PHASES, NUM_FEATURES, STANDING
 
 SCENARIO = Path(str(distribution("sumo-rl").locate_file("sumo_rl/nets/RESCO/cologne8/cologne8")))
 STEP_SECONDS = 10

@@ -2,7 +2,7 @@
 
     pip install mobile-env==2.1.0
     pip install libsumo==1.28.0 traci==1.28.0 sumolib==1.28.0 sumo-data==1.28.0 sumo-rl==1.4.5
-    python experiments/benchmarks/simulators.py [--only cologne]
+    python experiments/benchmarks/simulator_examples.py [--only cologne]
 
 Each example trains without and with neighbours, in a new process for each seed. All policies play the same
 test episodes. A result is kept in --output as soon as it is complete, so the same command continues a stopped
@@ -166,7 +166,7 @@ def lead(gains: np.ndarray) -> str:
 def result_rows(name: str, results: dict[str, list[Result]], metric: ScoreMetric) -> list[str]:
     """Return an example's rows for the table of all results."""
     example = EXAMPLES[name]
-    rules = {rule: np.mean(scores) for rule, scores in results[RULES][0].items()}
+    rules = {rule: float(np.mean(scores)) for rule, scores in results[RULES][0].items()}
     target = rules[example.target_rule] - metric.sign * example.slack * abs(rules[example.target_rule])
     task = Task(example.published, target, sign=metric.sign)
     rows = []

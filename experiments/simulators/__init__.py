@@ -1,0 +1,1 @@
+"""Two third-party simulators as examples, with their rules and configurations."""
