@@ -115,3 +115,8 @@ class RLlibEnvironment(MultiAgentEnv):
     def close(self) -> None:
         """End the episode."""
         self._env.close()
+
+
+def make_env_context(config: Mapping[str, Any], **placement: int) -> EnvContext:
+    """Return the argument of a ``MultiAgentEnv``: its ``env_config`` with its worker's and its own index."""
+    return EnvContext(config, **placement)

@@ -73,10 +73,10 @@ def call_factory(factory: Factory, options: Mapping[str, Any], placement: Placem
         arguments = copy_data(dict(options))
         if not with_context:
             return factory(**arguments)
-        from ray.rllib.env.env_context import EnvContext
+        from camac_dra.environment.adapters.rllib import make_env_context  # loads RLlib
 
         config = arguments.pop(name if name in arguments else CONFIG, {})
-        return factory(EnvContext(config, **asdict(placement)), **arguments)
+        return factory(make_env_context(config, **asdict(placement)), **arguments)
 
     if name is None or isinstance(factory, type):
         return call(name is not None and is_multi_agent_class(factory))

@@ -361,10 +361,7 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     """
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
-    if config.environment.factory is not None:  # earlier releases reset it, and training does not read it
-        timeout = "coordination.message_timeout"
-        config = config.with_value(timeout, config.default_at(timeout))
-    data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
+    data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config.for_training())))
     data["training"]["evaluation_interval"] = config.training.min_evaluation_interval  # auto trains alike
     for name in (*left_out, "check_memory"):
         del data["training"][name]

@@ -139,6 +139,13 @@ class Config(Section):
         """Return a copy of this configuration with the held-out environment that is used for evaluation."""
         return self.model_copy(update={"environment": self.environment.held_out()})
 
+    def for_training(self) -> Config:
+        """Return the configuration without the deadline of a third-party environment's deployment."""
+        timeout = "coordination.message_timeout"
+        return (
+            self if self.environment.factory is None else self.with_value(timeout, self.default_at(timeout))
+        )
+
     def for_validation(self) -> Config:
         """Return a copy of this configuration with the environment on which checkpoints are scored."""
         return self.model_copy(update={"environment": self.environment.for_validation()})
