@@ -523,8 +523,9 @@ class JointPolicy:
         """Return actions for the environment's latest observations, respecting its action masks."""
         masks = getattr(env, "action_masks", None)
         if self.team is not None and self.team.neighbours is not None:
-            return self.actions(env.observations, masks=masks, present=env.present)
-        actions = self.actions(env.observations, masks=masks)
+            actions = self.actions(env.observations, masks=masks, present=env.present)
+        else:
+            actions = self.actions(env.observations, masks=masks)
         if self.memory is not None:
             self.forget(self.to_forget(env.present))
         return actions

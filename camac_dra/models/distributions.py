@@ -246,11 +246,12 @@ class GaussianHead(ActionHead):
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         self.num_outputs = self.num_deviations = int(low.size)
         self.action_shape = (int(low.size),)
-        self._low = low.astype(np.float32)  # (D,)
-        self._high = high.astype(np.float32)  # (D,)
         # In float64, since the sum of the bounds may overflow the original dtype.
-        self._center = (np.add(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
-        self._half_range = (np.subtract(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
+        center = np.add(high, low, dtype=np.float64) / 2.0
+        half_range = np.subtract(high, low, dtype=np.float64) / 2.0
+        self._low, self._high, self._center, self._half_range = (  # each (D,)
+            torch.from_numpy(values.astype(np.float32)) for values in (low, high, center, half_range)
+        )
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
         """Return Gaussians whose means and log standard deviations are ``inputs`` (2 * D, rows)."""
@@ -258,9 +259,8 @@ class GaussianHead(ActionHead):
 
     def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
         """Map [-1, 1] to the bounds of the space. Values at or beyond -1 and 1 map exactly to the bounds."""
-        low, high = torch.from_numpy(self._low), torch.from_numpy(self._high)
-        scaled = actions * torch.from_numpy(self._half_range) + torch.from_numpy(self._center)
-        return torch.where(actions <= -1.0, low, torch.where(actions >= 1.0, high, scaled.clamp(low, high)))
+        scaled = (actions * self._half_range + self._center).clamp(self._low, self._high)
+        return torch.where(actions <= -1.0, self._low, torch.where(actions >= 1.0, self._high, scaled))
 
 
 class BidHead(GaussianHead):

@@ -144,6 +144,7 @@ def load_policy_for(
     policy = _load_checkpoint_policy(path, trust, problem)
     if env is None:
         env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
+        env.close()  # its spaces are all that is needed
     assert policy.team is not None
     assert policy.config is not None
     new_team = PolicyMapping.of(env)

@@ -55,7 +55,7 @@ def _assigned_path(creator: Callable[..., Any]) -> str | None:
 
 
 def differently_flattened(common: CommonSpaces) -> Hashable | None:
-    """Return an agent whose observations RLlib's own env runner arranges otherwise than ``common``."""
+    """Return an agent whose observations RLlib's own env runner arranges differently from ``common``."""
     row = np.zeros(common.observation.shape, common.observation.dtype)
     for index, (name, space) in enumerate(zip(common.names, common.own_observations, strict=True)):
         key, features = without_mask(space)

@@ -32,7 +32,7 @@ MAX_TRIAL_STEPS = 32
 
 @dataclass(frozen=True)
 class TrainedEnvironment:
-    """What a checkpoint needs to know about an env runner's environment."""
+    """A checkpoint's description of an env runner's environment."""
 
     team: PolicyMapping  # with one shared policy
     own_ids: Sequence[Hashable]  # the agents' ids as the environment gives them
@@ -72,7 +72,7 @@ def _as_third_party(env: Any) -> ForeignVectorEnvironment:
         raise CapabilityError(f"environment: {error}. Instead, {USE_RLLIB}") from error
     if (agent := differently_flattened(core.spaces)) is not None:
         raise CapabilityError(
-            f"environment: a checkpoint would pad or order the observations of {agent!r} otherwise than in "
+            f"environment: a checkpoint would pad or order the observations of {agent!r} differently from "
             f"training. Train with PPOArrays, or {USE_RLLIB}"
         )
     return core

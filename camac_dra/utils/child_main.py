@@ -11,6 +11,7 @@ import sys
 import threading
 import traceback
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, BinaryIO
 
 Serve = Callable[[Callable[[], Any], Callable[[object], None]], None]  # takes `receive` and `send`
@@ -49,7 +50,8 @@ def _read_until_closed(from_parent: BinaryIO, messages: queue.SimpleQueue[Any]) 
             traceback.print_exc()
     finally:
         if sys.platform != "win32":
-            os.killpg(os.getpid(), signal.SIGHUP)  # ends the processes that this one has started
+            with suppress(OSError):
+                os.killpg(os.getpid(), signal.SIGHUP)  # ends the processes that this one has started
         os._exit(status)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import json
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from copy import deepcopy
@@ -129,6 +130,10 @@ def masked(env, observations):
 
 def outside(env, observations):
     return dict.fromkeys(observations, 9)
+
+
+def forgetful(env, observations):
+    return {}
 
 
 def no_dict(env, observations):
@@ -268,6 +273,7 @@ def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
         ("raising", "'raising' raised KeyError"),
         ("masked", "mask of 'a' forbids"),
         ("outside", "must be in Discrete"),
+        ("forgetful", "'a' got no action"),
         ("no_dict", "must return a dict keyed by agent, got a list"),
     ],
 )
@@ -367,6 +373,26 @@ def test_a_step_that_fails_or_hangs_is_logged_and_not_repeated(gain, message, tm
     assert [read_log(tmp_path)[-1][column] for column in ("step", "reward")] == ["2", ""]
     if gain:
         RELEASED.set()
+
+
+def test_a_stop_request_lets_a_long_step_finish(tmp_path, monkeypatch):
+    monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._STOP_GRACE_SECONDS", 0.0)
+    stepping = threading.Event()
+    step = Workshop.step
+
+    def long_step(self, actions):
+        stepping.set()
+        time.sleep(0.5)  # several of the plant thread's checks for a stop
+        return step(self, actions)
+
+    monkeypatch.setattr(Workshop, "step", long_step)
+    config = make_config()
+    policy = make_policy(config)
+    CALLS.clear()
+    with deployed(config, policy, tmp_path, f"{__name__}.Workshop") as deployment:
+        deployment.run(5, stepping.is_set)
+    methods, threads = zip(*CALLS, strict=True)
+    assert (methods, len(set(threads))) == (("create", "reset", "step", "close"), 1)
 
 
 def test_message_faults_without_messages_get_a_warning(tmp_path, caplog):

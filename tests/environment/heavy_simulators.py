@@ -44,6 +44,10 @@ class Servers:
         self.start_helper()
         if self.fault == "crash":
             os.kill(os.getpid(), signal.SIGKILL)
+        if self.fault == "fork":
+            if os.fork():
+                os.kill(os.getpid(), signal.SIGKILL)
+            self.record(os.getpid())
         if self.fault == "exit":
             os._exit(3)
         time.sleep(600)
@@ -142,6 +146,33 @@ class Wearing(Servers):
         return observations, {name: reward - self.wear for name, reward in rewards.items()}, *rest
 
 
+class Overheating(Servers):
+    """Starts every episode alike, but pays less for good after an episode without a mistake."""
+
+    heat = 0.0
+
+    def draw(self, seed):
+        self.earned = 0.0
+        return super().draw(seed)
+
+    def step(self, actions):
+        observations, rewards, *rest = super().step(actions)
+        paid = {name: reward - self.heat for name, reward in rewards.items()}
+        self.earned += sum(rewards.values())
+        self.heat += self.earned == 2 * LENGTH
+        return observations, paid, *rest
+
+
+class Counting(Servers):
+    """Reports its steps since the construction."""
+
+    count = 0
+
+    def step(self, actions):
+        self.count += 1
+        return *super().step(actions)[:4], {"count": self.count}
+
+
 class WithoutViewer(Servers):
     def close(self):
         raise AttributeError("no attribute 'viewer'")
@@ -152,9 +183,11 @@ def oracle(env, observations):
     return env.each(int(env.loads[env.time, 0] > 0.5))
 
 
+def meddler(env, observations):
+    """Leaves the simulator paying nothing, as a switch to its own controller might."""
+    env.step = lambda actions: Servers.step(env, dict.fromkeys(actions, 2))
+    return dict.fromkeys(observations, 0)
+
+
 def load_is_high(env, observations):
     return {name: int(load[0] > 0.5) for name, load in observations.items()}
-
-
-def always_on(env, observations):
-    return dict.fromkeys(observations, 1)

@@ -17,7 +17,7 @@ from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv, PettingZooEnv
 
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, gymnasium_envs
-from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker
+from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker, placed
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import ConfigurationError
@@ -58,21 +58,24 @@ def play(*steps, first="abc"):
     ],
 )
 def test_class_or_creator_gets_an_env_context(name, options):
-    factory = ForeignFactory(f"{APIS}.{name}", options, placement=Placement(2, 4, 1))
-    context = pickle.loads(pickle.dumps(factory.make))().config
+    factory = ForeignFactory(f"{APIS}.{name}", options)
+    with placed(Placement(2, 4, 1)):
+        context = pickle.loads(pickle.dumps(factory.make))().config
     assert isinstance(context, EnvContext)
     assert context == next(iter(options.values()), {})
     assert (context.worker_index, context.num_workers, context.vector_index) == (2, 4, 1)
 
 
-@pytest.mark.parametrize(("autoreset", "indices"), [(True, [0, 1, 2]), (False, [0, 0, 0])])
-def test_training_numbers_its_instances_and_evaluation_does_not(autoreset, indices, tmp_path):
+@pytest.mark.parametrize(
+    ("autoreset", "placements"), [(True, {"[2, 0, 3]", "[2, 1, 3]", "[2, 2, 3]"}), (False, {"[0, 0, 0]"})]
+)
+def test_training_numbers_its_instances_and_evaluation_does_not(autoreset, placements, tmp_path):
     with in_worker(2, 3):
         factory = ForeignFactory(f"{APIS}.Matching", {"config": {"log": str(tmp_path)}})
         env = factory(3, 0, autoreset=autoreset)
     env.reset()
     env.step(np.zeros((3, 2), int))
-    assert {path.name for path in tmp_path.iterdir()} == {f"[2, {index}, 3]" for index in indices}
+    assert {path.name for path in tmp_path.iterdir()} == placements
 
 
 @pytest.mark.parametrize("options", [{}, {"config": {"size": 3}}])

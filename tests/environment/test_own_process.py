@@ -88,6 +88,7 @@ def test_instances_step_and_reset_at_the_same_time(tmp_path):
     ("fault", "at", "message"),
     [
         ("crash", "step", r"crashed \(Killed.*\) in step\(\), after 0 steps of the episode with seed \d+"),
+        ("fork", "step", r"crashed \(Killed.*\) in step"),
         ("exit", "create", r"exited with code 3 in create\(\)"),
         ("hang", "reset", r"no answer within 0.5 s \(environment.process_timeout\) in reset\(\)"),
     ],

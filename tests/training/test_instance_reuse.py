@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -12,7 +13,7 @@ from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, ru
 from camac_dra.training.evaluation.reuse import reused_instances
 from camac_dra.utils.config.validation import warn_once
 from tests.environment import heavy_simulators
-from tests.environment.heavy_simulators import LENGTH, always_on, load_is_high
+from tests.environment.heavy_simulators import LENGTH, load_is_high, meddler
 
 EPISODES = 6
 
@@ -21,12 +22,13 @@ def factory(name, **options):
     return ForeignFactory(f"{heavy_simulators.__name__}.{name}", options, LENGTH)
 
 
+class Best(RandomPolicy):
+    def actions_in(self, env):
+        return (env.observations[..., 0] > 0.5).astype(int)
+
+
 def play_rows(simulator):
-    return [
-        run_baseline("best", load_is_high, simulator, EPISODES, 1).returns,
-        run_baseline("on", always_on, simulator, EPISODES, 1).returns,
-        run_policy(RandomPolicy(), simulator, EPISODES, 1).returns,
-    ]
+    return [run_policy(policy, simulator, EPISODES, 1).returns for policy in (Best(), RandomPolicy())]
 
 
 def play_validations(simulator):
@@ -45,11 +47,24 @@ def test_further_evaluations_construct_nothing(tmp_path, play):
 
 
 @pytest.mark.parametrize("play", [play_rows, play_validations])
-@pytest.mark.parametrize("name", ["Servers", "Curriculum", "Wearing"])
+@pytest.mark.parametrize("name", ["Servers", "Curriculum", "Wearing", "Overheating"])
 def test_reuse_changes_no_result(name, play):
     expected = play(factory(name))
     with reused_instances():
         np.testing.assert_array_equal(play(factory(name)), expected)
+
+
+def test_reuse_changes_no_metric():
+    simulator = replace(factory("Counting"), metrics={"count": "last"})
+    with reused_instances():
+        rows = [run_policy(RandomPolicy(), simulator, EPISODES, 1) for _ in range(2)]
+    assert [row.means()["info/count"] for row in rows] == [LENGTH] * 2
+
+
+def test_baseline_cannot_change_the_simulator_of_a_later_row():
+    with reused_instances():
+        assert not run_baseline("meddler", meddler, factory("Servers"), EPISODES, 1).returns.any()
+        assert (run_baseline("best", load_is_high, factory("Servers"), EPISODES, 1).returns == LENGTH).all()
 
 
 def test_kept_instances_are_closed_at_the_end(monkeypatch):

@@ -273,6 +273,25 @@ def test_topology_that_the_network_does_not_read_is_reported_and_not_stored(tmp_
     assert check_training_setup(config).neighbours is None
 
 
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"edges": []}, "no agent has a neighbour"),
+        (
+            {
+                "environment__factory": "ray.rllib.examples.envs.classes.multi_agent.tic_tac_toe.TicTacToe",
+                "environment__topology_options": {"edges": [{"agents": [0, 1]}]},
+            },
+            "If the agents take turns",
+        ),
+    ],
+)
+def test_neighbours_that_are_never_heard_are_reported(tmp_path, caplog, settings, message):
+    warn_once.cache_clear()
+    check_training_setup(secrets(tmp_path, **settings))
+    assert message in caplog.text
+
+
 def test_edges_in_a_complete_graph_are_reported(tmp_path, caplog):
     check_training_setup(secrets(tmp_path, environment__topology="fully_connected"))
     assert "set environment.topology to edges" in caplog.text

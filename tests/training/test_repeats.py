@@ -151,9 +151,14 @@ def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps
 def test_copies_that_ignore_their_seeds_are_reported(options, warnings):
     warn_of_repeats(build_config(settings(**options)))
     copies, validation = warnings
-    assert "training copies" in copies
+    assert "parallel instances" in copies
     assert "seed passed to reset()" in copies
     assert "6 validation episodes are all the same episode" in validation
+
+
+def test_workers_with_one_environment_each_are_compared(warnings):
+    warn_of_repeats(build_config(settings(order="reset"), {"training.num_workers": 4}))
+    assert "parallel instances" in warnings[0]
 
 
 def test_a_game_with_one_opening_position_is_not_reported(warnings):

@@ -60,7 +60,7 @@ def test_lead_counts_only_beyond_chance_and_half_a_point(leads: list[float], out
 def test_text_gives_the_lead_and_its_interval_in_points() -> None:
     assert decide([2, 10, 18]).text() == (  # the margin is 4.303 * 4 / sqrt(3)
         "Verdict: a tie with rule. The lead is +5.0 points (95 % interval from 3 weeks: -4.9 to +14.9). "
-        "There is too little held-out data to tell them apart."
+        "There is too little test data to tell them apart."
     )
 
 

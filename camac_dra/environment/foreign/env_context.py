@@ -9,7 +9,7 @@ import inspect
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import asdict, dataclass
 from typing import Any
@@ -35,10 +35,15 @@ _placement: ContextVar[Placement] = ContextVar("placement")
 _takes_context: dict[Factory, bool] = {}  # for the functions that have been called
 
 
-@contextmanager
-def in_worker(worker_index: int, num_workers: int) -> Iterator[None]:
+def in_worker(worker_index: int, num_workers: int) -> AbstractContextManager[None]:
     """Assign the environments that are created within the block to a worker."""
-    token = _placement.set(Placement(worker_index, num_workers))
+    return placed(Placement(worker_index, num_workers))
+
+
+@contextmanager
+def placed(placement: Placement) -> Iterator[None]:
+    """Make ``placement`` the `current_placement` within the block."""
+    token = _placement.set(placement)
     try:
         yield
     finally:
@@ -46,7 +51,7 @@ def in_worker(worker_index: int, num_workers: int) -> Iterator[None]:
 
 
 def current_placement() -> Placement:
-    """Return the worker of the enclosing `in_worker` block, or else the main process."""
+    """Return the placement of the enclosing `placed` block, or else the main process's first."""
     return _placement.get(Placement())
 
 

@@ -1,4 +1,4 @@
-"""Wraps instances of a PettingZoo or Gymnasium environment as one vector environment.
+"""Wraps instances of an RLlib, PettingZoo or Gymnasium environment as one vector environment.
 
 Axes: B parallel environments, N agents.
 """
@@ -70,7 +70,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             autoreset: if true, an environment starts a new episode as soon as its current episode ends.
                 If false, the environment stays idle until `reset`.
             states: whether to read the environment's ``state()``, if it has one.
-            isolated: if true, each episode runs in a new instance, and the global random generators are
+            isolated: if true, each episode runs in its own instance, and the global random generators are
                 seeded for each of its steps. This is slower, but also makes an environment reproducible that
                 uses those generators or remembers earlier episodes. It excludes ``autoreset``.
             metrics: the keys of the infos to report with each episode, as in ``environment.metrics``.

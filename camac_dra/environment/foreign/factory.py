@@ -6,7 +6,7 @@ import importlib.metadata
 import inspect
 import re
 import shlex
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
@@ -23,6 +23,7 @@ from camac_dra.environment.foreign.env_context import (
     call_factory,
     current_placement,
     is_multi_agent_class,
+    placed,
 )
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.instance import Recipe
@@ -61,14 +62,13 @@ class ForeignFactory:
     including remote env runners. The path must come from the user's own configuration.
 
     A callable that requires the argument ``num_envs`` is called once, and must return a VMAS batch. One that
-    creates RLlib's ``MultiAgentEnv`` gets the option ``config`` and the ``placement`` as an ``EnvContext``.
+    creates RLlib's ``MultiAgentEnv`` gets the option ``config`` as an ``EnvContext``.
     """
 
     path: str
     options: Mapping[str, Any] = field(default_factory=dict)
     max_episode_length: int | None = None
     _: KW_ONLY
-    placement: Placement = field(default_factory=Placement)
     metrics: Mapping[str, str] = field(default_factory=dict)
     process_timeout: float | None = None  # seconds per call, with a process for each instance
 
@@ -112,7 +112,10 @@ class ForeignFactory:
         """
         try:
             if not self.batched:
-                pool = pool or self.make_pool(isolated, numbered=autoreset)
+                # Evaluation's episodes must not depend on how many of them run at once.
+                numbered = range(num_envs if autoreset else 0)
+                placements = [replace(current_placement(), vector_index=index) for index in numbered]
+                pool = pool or self.make_pool(isolated, placements=placements)
                 return ForeignVectorEnvironment(
                     pool, num_envs, seed, autoreset=autoreset, states=states, metrics=self.metrics
                 )
@@ -132,22 +135,23 @@ class ForeignFactory:
                 text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}"
             ) from error
 
-    def make_pool(self, isolated: bool, capacity: int = 0, *, numbered: bool = False) -> InstancePool:
+    def make_pool(
+        self, isolated: bool, capacity: int = 0, *, placements: Sequence[Placement] = ()
+    ) -> InstancePool:
         """Return a source of instances that keeps up to ``capacity`` of them for reuse.
 
-        Only ``numbered`` instances get their own vector index, since evaluation's episodes must not depend on
-        how many of them run at once.
+        ``placements`` has an entry for each instance. Without them, all count as the main process's first.
         """
-        factory = replace(self, placement=current_placement())
+        factory = self
         if self.process_timeout is not None and self.path.startswith(SCRIPT):  # a child cannot import it
-            factory = replace(factory, path=ScriptPath.of(self.path, self._load()))
-        recipe = Recipe(
-            self.path, partial(factory._make_instance, numbered), self.max_episode_length, isolated
-        )
+            factory = replace(self, path=ScriptPath.of(self.path, self._load()))
+        create = partial(factory._make_instance, placements)
+        recipe = Recipe(self.path, create, self.max_episode_length, isolated)
         return InstancePool(recipe, self.process_timeout, capacity)
 
-    def _make_instance(self, numbered: bool, index: int) -> Any:
-        return replace(self, placement=replace(self.placement, vector_index=index if numbered else 0)).make()
+    def _make_instance(self, placements: Sequence[Placement], index: int) -> Any:
+        with placed(placements[index] if placements else Placement()):
+            return self.make()
 
     @property
     def key(self) -> Hashable:
@@ -177,7 +181,7 @@ class ForeignFactory:
         """
         factory = self._load()
         try:
-            return call_factory(factory, {**self.options, **arguments}, self.placement)
+            return call_factory(factory, {**self.options, **arguments}, current_placement())
         except Exception as error:  # third-party code may raise anything
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())

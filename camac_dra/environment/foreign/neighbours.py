@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from camac_dra.environment.topology import Topology
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TopologyError
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -30,8 +31,10 @@ def neighbour_table(problem: EnvironmentConfig, agent_ids: Sequence[str]) -> Nei
         topology = Topology.generate(problem.topology, agent_ids, problem.topology_options, by_index=by_index)
     except TopologyError as error:
         raise TopologyError(f"environment.topology_options: {error}") from error
-    most = int(topology.degrees.max())
-    index, _ = topology.neighbor_arrays(min(most, problem.max_neighbors or most))
+    max_degree = int(topology.degrees.max())
+    if not max_degree and len(agent_ids) > 1:
+        warn_once("environment.topology_options: the topology has no edge, so no agent has a neighbour")
+    index, _ = topology.neighbor_arrays(min(max_degree, problem.max_neighbors or max_degree))
     return tuple(map(tuple, index.tolist()))
 
 

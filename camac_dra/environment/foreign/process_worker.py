@@ -59,7 +59,8 @@ class _Worker:
             return _plain_data(self.instance.observations), {}
         if method == BASELINE:
             name, baseline = arguments
-            self.baseline = baseline or self.baseline
+            if baseline is not None:
+                self.baseline = baseline
             return self.instance.call_baseline(name, self.baseline), {}
         result = self.instance.call(method, *arguments)
         if method == "step":

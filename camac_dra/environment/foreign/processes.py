@@ -30,12 +30,15 @@ START_SECONDS = 120.0  # added to a new process's first deadline, for its import
 _POLL_SECONDS = 0.1
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 
-_spare: list[list[SimulatorProcess]] = []  # one list for each active `spare_processes` block
+_spare: list[list[SimulatorProcess]] = []  # one list within a `spare_processes` block
 
 
 @contextmanager
 def spare_processes() -> Iterator[None]:
-    """Keep the processes of closed instances for later instances, until the block ends."""
+    """Keep the processes of closed instances for later instances, until the outermost block ends."""
+    if _spare:
+        yield
+        return
     _spare.append([])
     try:
         yield
@@ -78,7 +81,9 @@ class SimulatorProcess:
                 reply = self._replies.get(timeout=_POLL_SECONDS)
             except queue.Empty:
                 waited += _POLL_SECONDS
-                continue
+                if self._child.process.poll() is None:
+                    continue
+                reply = None  # a fork of the child holds its pipe open
             if reply is not None:
                 return cloudpickle.loads(reply)
             self.end()

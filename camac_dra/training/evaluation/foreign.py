@@ -15,11 +15,17 @@ import numpy as np
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.foreign.baselines import Baseline
+from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.random_play import RANDOM, RandomActions, RandomPolicy
-from camac_dra.training.evaluation.reuse import evaluation_environment, repeatability, reused_instances
+from camac_dra.training.evaluation.reuse import (
+    close_kept_instances,
+    evaluation_environment,
+    is_repeatable,
+    reused_instances,
+)
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.training.evaluation.verdict import UNTRAINED
@@ -85,7 +91,8 @@ def run_baseline(
 ) -> EpisodeReturns:
     """Run a baseline function on the same episodes as `run_policy`.
 
-    The episodes run sequentially, so the function may keep state. In a batched simulator, it gets and returns
+    The episodes run sequentially, so the function may keep state, unless they have their own processes.
+    In a batched simulator, it gets and returns
     a batch for each agent instead. If the mask ``side`` (N,) is given, the other agents act at random.
 
     Raises:
@@ -94,12 +101,17 @@ def run_baseline(
     """
     check_integer("num_episodes", num_episodes, 1, ConfigurationError)
     num_envs = _batch_size(factory, num_episodes) if factory.batched else 1
-    env = evaluation_environment(factory, num_envs, seed, isolated=True)
+    is_random = isinstance(baseline, RandomActions)
+    if is_random:
+        env = evaluation_environment(factory, num_envs, seed, isolated=True)
+    else:  # it may read or change anything in the simulator
+        close_kept_instances()
+        env = factory(num_envs, seed, autoreset=False, isolated=True)
     opponent = RandomPolicy()
     opponent.seed(seed)
 
     def step() -> StepResult:
-        if isinstance(baseline, RandomActions):  # its generators must outlast the process of an episode
+        if is_random:  # its generators must outlast the process of an episode
             actions: Any = baseline(*env.own_views()[0])
         else:
             actions = env.call_baseline(name, baseline)
@@ -171,24 +183,26 @@ def compare_foreign(
         ConfigurationError: a baseline cannot be imported.
     """
     expect_stages(2 + (untrained is not None))
-    begin_stage("baselines")
-    others = run_foreign_baselines(problem, episodes, seed)
+    load_baselines(problem)  # a wrong path is reported at once
     factory = ForeignFactory.of(problem)
     begin_stage(policy.name)
     trained = run_policy(policy, factory, episodes, seed)
+    controls = []
     if untrained is not None:
         begin_stage(UNTRAINED)
-        others.append(replace(run_policy(untrained, factory, episodes, seed), name=UNTRAINED))
-    if not factory.batched and not repeatability(factory).in_new_instance:
+        controls.append(replace(run_policy(untrained, factory, episodes, seed), name=UNTRAINED))
+    begin_stage("baselines")  # last, so that the trained policy gets new instances
+    rows = [trained, *run_foreign_baselines(problem, episodes, seed), *controls]
+    if not factory.batched and not is_repeatable(factory, seed):
         warn_once(
             f"environment.factory: {problem.factory} gives different episodes for the same seed and actions, "
             "so the rows of the comparison play different episodes. Derive its randomness from reset()'s "
             "seed, and keep its state in the instance, not in its class or module"
         )
-    return ForeignComparison([trained, *others], episodes, seed, policy.action_mode, ScoreMetric.of(problem))
+    return ForeignComparison(rows, episodes, seed, policy.action_mode, ScoreMetric.of(problem))
 
 
-@reused_instances()
+@spare_processes()
 def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:
     """Run random actions and the baselines of ``problem`` on the same episodes as `run_policy`.
 

@@ -1,4 +1,4 @@
-"""Notices when a third-party environment repeats its episodes: among copies, or between training and tests.
+"""Notices when a third-party environment repeats its episodes: in parallel, or between training and tests.
 
 Two episodes are the same if the same random actions give the same observations and rewards up to the end.
 Play stops at the first difference, so a simulator that follows its seed takes few steps.
@@ -12,9 +12,10 @@ import math
 from collections.abc import Collection, Hashable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from itertools import chain
+from itertools import chain, islice, product
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
+from camac_dra.environment.foreign.env_context import Placement
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
@@ -30,9 +31,9 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 
 MAX_AUDITED = 32  # episodes of a test or validation
 SAMPLES_PER_AUDITED = 5  # training episodes, if the seed chooses them
-MAX_SEQUENCE = 1000  # training episodes, if every copy plays the same sequence
+MAX_SEQUENCE = 1000  # training episodes, if every instance plays the same sequence
 _GLANCE = 8  # steps, which tell most episodes apart
-_MAX_ROUNDS = 16  # episodes in which two copies must agree, since short ones may do so by chance
+_MAX_ROUNDS = 16  # episodes in which two instances must agree, since short ones may do so by chance
 _ROUND_STEPS = 1000  # that such rounds may take, even if the test is shorter
 _SEED_REMEDY = "Derive its episodes from the seed passed to reset()"
 
@@ -65,7 +66,7 @@ class EpisodeAudit(DataAudit):
 
 @preserved_global_generators()
 def warn_of_repeats(config: Config, *, allows_one_start: bool = False) -> None:
-    """Warn if training's copies play the same episodes, or validation repeats one episode or training's.
+    """Warn if training's instances play the same episodes, or validation repeats one episode or training's.
 
     With ``allows_one_start``, an environment that always starts alike gets no such warning.
     """
@@ -73,17 +74,17 @@ def warn_of_repeats(config: Config, *, allows_one_start: bool = False) -> None:
     validation = problem.for_validation()
     num_episodes = config.training.evaluation_episodes
 
-    def repeats(variant: EnvironmentConfig, *, autoreset: bool) -> bool:
-        starts = _shared_starts(_factory(variant), _rounds(problem, num_episodes), autoreset=autoreset)
+    def repeats(variant: EnvironmentConfig, placements: tuple[Placement, ...] = ()) -> bool:
+        starts = _shared_starts(_factory(variant), _rounds(problem, num_episodes), placements)
         return len(starts) > (1 if allows_one_start else 0)
 
     with suppress(ConfigurationError):  # training reports it, with its checkpoint
-        if sampled(config)[0] > 1 and repeats(problem, autoreset=True):
+        if len(placements := _training_placements(config)[:2]) > 1 and repeats(problem, placements):
             warn_once(
-                f"environment.factory: the training copies of {problem.factory} all play the same episodes, "
-                f"whatever their seeds. {_SEED_REMEDY}, unless it has no others"
+                f"environment.factory: the parallel instances of {problem.factory} all train on the same "
+                f"episodes, whatever their seeds. {_SEED_REMEDY}, unless it has no others"
             )
-        if num_episodes > 1 and repeats(validation, autoreset=False):
+        if num_episodes > 1 and repeats(validation):
             warn_once(
                 f"environment.factory: the {num_episodes} validation episodes are all the same episode, "
                 f"which alone chooses the best checkpoint. {_SEED_REMEDY}"
@@ -155,12 +156,21 @@ def _training_ends(
     count = math.ceil((_trained_episodes(run) or settings.num_episodes) / max(1, settings.num_workers))
     try:
         rounds = _rounds(training.environment, settings.evaluation_episodes)
-        if _can_pair(training) and _shared_starts(factory, rounds):
+        placements = _training_placements(training)
+        played = placements[:1]
+        if len(placements) > 1 and _shared_starts(factory, rounds):
             count = min(math.ceil(count / sampled(training)[0]), MAX_SEQUENCE)
+            if not _shared_starts(factory, rounds, placements[:2]):  # the indices select the data
+                played = placements
         else:
             count = min(count, SAMPLES_PER_AUDITED * len(traces))
         seed, _ = runner_seeds(settings.seed, min(1, settings.num_workers))
-        return {trace[-1] for trace in _traces(factory, seed, count, max_steps, set(chain(*traces)))}
+        known = set(chain(*traces))
+        return {
+            trace[-1]
+            for placement in played
+            for trace in _traces(factory, seed, count, max_steps, known, (placement,))
+        }
     except ConfigurationError:  # the training data may be gone
         return set()
 
@@ -179,6 +189,7 @@ def _traces(
     count: int,
     max_steps: int | None,
     known: Collection[bytes] | None = None,
+    placements: tuple[Placement, ...] = (),
 ) -> list[list[bytes]]:
     """Play ``count`` episodes in one instance, all with the same actions, and return a digest per step.
 
@@ -186,7 +197,8 @@ def _traces(
     """
     policy = RandomPolicy()
     traces = []
-    with closing(factory(1, seed, autoreset=False)) as env:
+    pool = factory.make_pool(False, placements=placements)
+    with closing(factory(1, seed, autoreset=False, pool=pool)) as env:
         seed_global_generators(seed)  # as in a comparison, whatever the constructor has seeded
         for _ in range(count):
             env.reset()
@@ -199,18 +211,19 @@ def _traces(
 
 
 def _shared_starts(
-    factory: ForeignFactory, rounds: int, *, autoreset: bool = False, isolated: bool = False
+    factory: ForeignFactory, rounds: int, placements: tuple[Placement, ...] = (), *, isolated: bool = False
 ) -> set[bytes]:
-    """Return `_starts_in_lockstep` for two copies with different seeds, which play once per process."""
-    key = factory.key, rounds, autoreset, isolated
+    """Return `_starts_in_lockstep` for two instances with different seeds, which play once per process."""
+    key = factory.key, rounds, placements, isolated
     if key not in _starts:
-        with closing(factory(2, 0, autoreset=autoreset, isolated=isolated)) as env:
+        pool = factory.make_pool(isolated, placements=placements)
+        with closing(factory(2, 0, autoreset=False, pool=pool)) as env:
             _starts[key] = _starts_in_lockstep(env, rounds)
     return _starts[key]
 
 
 def _starts_in_lockstep(env: ThirdPartyEnvironment, rounds: int) -> set[bytes]:
-    """Give two copies the same actions, and return their episodes' first digests; none if they differ."""
+    """Give two instances the same actions, and return their episodes' first digests; none if they differ."""
     policy = RandomPolicy()
     starts = set()
     for _ in range(rounds):
@@ -245,6 +258,8 @@ def _rounds(problem: EnvironmentConfig, num_episodes: int) -> int:
     return min(_MAX_ROUNDS, max(num_episodes, _ROUND_STEPS // problem.max_episode_length))
 
 
-def _can_pair(config: Config) -> bool:
-    """Return whether a run has two instances at once anyway, which some simulators do not allow."""
-    return config.environment.own_process or max(sampled(config)[0], config.training.evaluation_episodes) > 1
+def _training_placements(config: Config) -> tuple[Placement, ...]:
+    """Return the placements of training's first instances, up to ``MAX_AUDITED``."""
+    workers = config.training.num_workers
+    indices = product(range(1, workers + 1) if workers else [0], range(sampled(config)[0]))
+    return tuple(Placement(worker, workers, index) for worker, index in islice(indices, MAX_AUDITED))

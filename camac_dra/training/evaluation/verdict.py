@@ -147,9 +147,7 @@ class Verdict:
             if self.outcome == "tie" and not low <= 0.0 <= high:
                 sentences.append("That is too small to matter.")
         if self.is_inconclusive:
-            sentences.append(
-                f"There is too little {'held-out ' * bool(self.held_out)}data to tell them apart."
-            )
+            sentences.append("There is too little test data to tell them apart.")
         if self.beaten:
             sentences.append(f"The agents beat {self.beaten}, but training is not shown to be the reason.")
         if self.left_out:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class ThirdPartyTask(Task):
-    """Agents maximise their returns in a PettingZoo, Gymnasium or VMAS environment."""
+    """Agents maximise their returns in an RLlib, PettingZoo, Gymnasium or VMAS environment."""
 
     def make_env(self, num_envs: int, seed: int) -> TrainingView:
         """Return the factory's environment, with the observations and rewards that the learner needs."""
@@ -64,9 +64,14 @@ class ThirdPartyTask(Task):
         env.reset(self.config.training.seed)
         if env.discounts_own_moves and not env.present.all() and model.recurrent_size is not None:
             warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
+        if self.config.environment.observes_neighbours and env.present.sum() == 1 < len(env.agent_ids):
+            warn_once(
+                f"model.type: {model.type!r} reads only the neighbours that act in the same step, but an "
+                "episode starts with a single agent. If the agents take turns, use actor_critic"
+            )
 
     def check_episodes(self) -> None:
-        """Warn if the copies or the validation episodes repeat each other."""
+        """Warn if the parallel environments or the validation episodes repeat each other."""
         from camac_dra.training.evaluation.repeats import warn_of_repeats
 
         warn_of_repeats(self.config)
