@@ -178,7 +178,8 @@ def _make_actor(module: TorchRLModule, config: Config) -> Actor:
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
         warn_once(
             f"model.type: {kind!r} expects one observation row per agent, but the environment returns a "
-            "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour"
+            "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
+            "your own environment, only `python -m camac_dra.run` supplies neighbours"
         )
     actor.observation_scaler = make_scaler(actor.input_shape)
     return actor

@@ -439,6 +439,8 @@ class TrainingLoop:
         training = self.config.training
         workers = training.num_workers
         where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} workers")
+        if environment.own_process:
+            where = "in their own processes" + f" beside each of {workers} workers" * (workers > 1)
         envs = self.algorithm.num_envs
         return (
             f"Training {len(self.algorithm.team.agent_ids)} agents {self.task.describe()}, "

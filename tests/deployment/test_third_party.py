@@ -375,6 +375,14 @@ def test_a_step_that_fails_or_hangs_is_logged_and_not_repeated(gain, message, tm
         RELEASED.set()
 
 
+def test_a_real_system_without_the_simulators_metric_keeps_running(tmp_path, caplog):
+    config = make_config(environment__metrics={"wear": "last"})
+    with deployed(config, make_policy(config), tmp_path, f"{__name__}.Workshop") as deployment:
+        summary = deployment.run(2 * LENGTH)
+    assert ["info/wear" in episode for episode in summary.episodes] == [False, False]
+    assert "no step of an episode had 'wear'" in caplog.text
+
+
 def test_a_stop_request_lets_a_long_step_finish(tmp_path, monkeypatch):
     monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._STOP_GRACE_SECONDS", 0.0)
     stepping = threading.Event()

@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.foreign.values import describe_value, to_real_array
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.foreign import INFO
 
@@ -31,7 +32,10 @@ class InfoMetrics:
         keys: the K keys of the infos.
         by_agent: (B, K, N), the results in each environment's last finished episode. They are NaN for an
             agent without values, and a common result stands for every agent.
+        required: whether a missing or invalid value is an error. If not, it is a warning and is left out.
     """
+
+    required = True
 
     def __init__(self, reductions: Mapping[str, str], agents: Sequence[Hashable], num_envs: int) -> None:
         """``reductions`` maps each key to ``last``, ``sum`` or ``mean``."""
@@ -82,23 +86,32 @@ class InfoMetrics:
         """
         metrics = {}
         for index, key in enumerate(self.keys):
-            counts = self._counts[env_index, index]
-            if not counts.any():
-                raise self._missing_error(key)
-            sources = np.flatnonzero(counts)[-1 if counts[-1] else 0 :]
-            values = self._totals[env_index, index, sources]
-            if self._reductions[index] == "mean":
-                values /= counts[sources]
-            for source in sources[~np.isfinite(values)]:
-                raise ConfigurationError(
-                    f"{_SETTING}: {self._describe(key, source)} must be a finite number, but its "
-                    f"{self._reductions[index]} value in an episode is infinite, NaN or None. Leave the key "
-                    "out in steps that have no value"
-                )
-            self.by_agent[env_index, index] = np.nan
-            self.by_agent[env_index, index, slice(None) if counts[-1] else sources] = values
-            metrics[INFO + key] = float(values.mean())
+            try:
+                metrics[INFO + key] = self._reduce(env_index, index)
+            except ConfigurationError as error:
+                if self.required:
+                    raise
+                warn_once(str(error))
         return metrics
+
+    def _reduce(self, env_index: int, index: int) -> float:
+        key = self.keys[index]
+        counts = self._counts[env_index, index]
+        if not counts.any():
+            raise self._missing_error(key)
+        sources = np.flatnonzero(counts)[-1 if counts[-1] else 0 :]
+        values = self._totals[env_index, index, sources]
+        if self._reductions[index] == "mean":
+            values /= counts[sources]
+        for source in sources[~np.isfinite(values)]:
+            raise ConfigurationError(
+                f"{_SETTING}: {self._describe(key, source)} must be a finite number, but its "
+                f"{self._reductions[index]} value in an episode is infinite, NaN or None. Leave the key "
+                "out in steps that have no value"
+            )
+        self.by_agent[env_index, index] = np.nan
+        self.by_agent[env_index, index, slice(None) if counts[-1] else sources] = values
+        return float(values.mean())
 
     def _holds_infos(self, key: Hashable, value: Any) -> bool:
         return isinstance(value, Mapping) and key in self._sources
@@ -109,10 +122,10 @@ class InfoMetrics:
             value = value.detach().cpu()
         array = np.full(shape, np.nan) if value is None else to_real_array(value)
         if array is None or array.size != math.prod(shape):
-            raise ConfigurationError(
-                f"{_SETTING}: {self._describe(key, source)} must be one number"
-                f"{' per world' * len(shape)}, got {describe_value(value)}"
-            )
+            rule = f"{_SETTING}: {self._describe(key, source)} must be one number{' per world' * len(shape)}"
+            if self.required:
+                raise ConfigurationError(f"{rule}, got {describe_value(value)}")
+            return np.full(shape, np.nan)  # which `finish` reports
         return array.reshape(shape)
 
     def _describe(self, key: str, source: int) -> str:
