@@ -66,7 +66,7 @@ class Example:
 
 EXAMPLES = {
     "cologne": Example(("libsumo", "sumo_rl"), "IPPO 22.5 in 504,000 steps [4]", "greedy", 0.05, 20, 2),
-    "cells": Example(("mobile_env",), "none found", "spare_cells", 0, 200, 20, against_rllib=True),
+    "cells": Example(("mobile_env",), "none found", "spare_cells", 0, 100, 20, against_rllib=True),
 }
 
 

@@ -22,11 +22,11 @@ model:
   activation: relu
 
 training:
-  num_episodes: 480
+  num_episodes: 320
   total_envs: 16
   fragment_length: 25
   batch_size: 400
   num_epochs: 8
   gae_lambda: 0.3
   agent_ids: false
-  evaluation_interval: 60
+  evaluation_interval: null
