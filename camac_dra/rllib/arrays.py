@@ -33,7 +33,7 @@ from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.modules import is_recurrent
-from camac_dra.rllib.third_party import env_creator
+from camac_dra.rllib.third_party import env_creator, is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
@@ -71,7 +71,7 @@ class _Arrays(AlgorithmConfig):
     @property
     def model_config(self) -> dict[str, Any]:
         """Return RLlib's model settings, and whether a two-dimensional observation lists entities."""
-        rows = hasattr(self.env, "vectorized") or getattr(self.env, "shows_rows", False)
+        rows = is_vectorized(self.env) or getattr(self.env, "shows_rows", False)
         return {"shows_rows": rows, **super().model_config}
 
     def validate(self) -> None:
@@ -89,7 +89,7 @@ class _Arrays(AlgorithmConfig):
     def _unsupported_settings(self) -> Iterator[str]:
         name = type(self).__name__
         base_name = next(cls.__name__ for cls in type(self).__mro__ if cls.__module__.startswith("ray."))
-        vectorized = hasattr(self.env, "vectorized")
+        vectorized = is_vectorized(self.env)
         if self.env is not None and not vectorized and env_creator(self.env) is None:
             yield (
                 f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, a "

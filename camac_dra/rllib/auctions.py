@@ -23,6 +23,7 @@ from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.modules import NETWORK, BidderModule, NetworkSpec
+from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.utils.config.requirements import MAX_SECONDS
 from camac_dra.utils.schema.training import ROLLOUTS_PER_PROBLEM
 
@@ -67,7 +68,7 @@ class PPOAuctions(PPOArrays):
         return ConflictsToBatch()
 
     def _unsupported_settings(self) -> Iterator[str]:
-        if self.env is not None and not hasattr(self.env, "vectorized"):
+        if self.env is not None and not is_vectorized(self.env):
             yield f"environment: PPOAuctions needs RLlibEnvironment, got {self.env!r}. Use PPOArrays instead"
         yield from super()._unsupported_settings()
         rollouts = self.rollouts_per_problem

@@ -42,7 +42,7 @@ from camac_dra.rllib.internals import (
     set_needs_reset,
 )
 from camac_dra.rllib.modules import MODULES
-from camac_dra.rllib.third_party import factory_of
+from camac_dra.rllib.third_party import factory_of, is_vectorized
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
@@ -128,13 +128,13 @@ class ArrayEnvRunner(ReportingEnvRunner):
         self._run_callbacks("on_environment_created", env_context=context)
 
     def _make_core(self, settings: dict[str, Any], seed: int) -> VectorMultiAgentEnvironment:
-        if hasattr(self.config.env, "vectorized"):
+        if is_vectorized(self.config.env):
             return self.config.env.vectorized(settings, self.num_envs, seed)
         return factory_of(self.config)(self.num_envs, seed)
 
     def _own_ids(self, core: Any) -> Sequence[Hashable]:
         """Return the agents' ids as ``policy_mapping_fn`` expects them; they need not be strings."""
-        return core.agent_ids if hasattr(self.config.env, "vectorized") else core.spaces.names
+        return core.agent_ids if is_vectorized(self.config.env) else core.spaces.names
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""
@@ -159,11 +159,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             raise CapabilityError(RECURRENT_UNSUPPORTED)
         masked = self.env is not None and getattr(getattr(self.env.core, "spaces", None), "masked", False)
         for network in self.module.values() if self.module is not None else ():
-            if (
-                masked
-                and not hasattr(self.config.env, "vectorized")
-                and type(network) not in MODULES.values()
-            ):
+            if masked and not is_vectorized(self.config.env) and type(network) not in MODULES.values():
                 raise CapabilityError(
                     f"rl_module_spec: {type(network).__name__} would not see the action masks in the "
                     "observations. Build the policy with network_spec"

@@ -22,6 +22,11 @@ from camac_dra.utils.schema.base import SCRIPT
 ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
 
 
+def is_vectorized(env: Any) -> bool:
+    """Return whether ``config.env`` supplies its own vector environment, as `RLlibEnvironment` does."""
+    return hasattr(env, "vectorized")
+
+
 def env_creator(env: Any) -> Callable[..., Any] | None:
     """Return the ``MultiAgentEnv`` class or the registered creator that ``config.env`` stands for, if any."""
     if isinstance(env, str):

@@ -23,7 +23,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.connectors import USE_RLLIB
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.third_party import differently_flattened, env_creator
+from camac_dra.rllib.third_party import differently_flattened, env_creator, is_vectorized
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -54,7 +54,7 @@ def inspect_environment(runner: Any) -> TrainedEnvironment:
         return TrainedEnvironment(
             PolicyMapping.of(VectorEnvironment(core.config)), core.agent_ids, core.config
         )
-    if env_creator(runner.config.env) is None or (arrays and hasattr(runner.config.env, "vectorized")):
+    if env_creator(runner.config.env) is None or (arrays and is_vectorized(runner.config.env)):
         raise CapabilityError(
             "environment: checkpoints support only RLlibEnvironment, other MultiAgentEnv classes without a "
             f"vectorized method, and names from register_env, got {runner.config.env!r}. Instead, {USE_RLLIB}"
