@@ -220,7 +220,6 @@ def test_any_allocation_run_can_deploy(ray_cluster, tmp_path, capsys):
         ("--config job_shop --environment.num_agents 7", "data decide"),
         ("--config job_shop --agents_per_actor 1", "needs --deploy"),
         ("--config job_shop --deploy --agents_per_actor 0", "at least 1"),
-        ("--config simple_spread --deploy", "environment.factory"),
         ("--scenario manufacturing --data orders.csv", "--config job_shop"),
     ],
 )

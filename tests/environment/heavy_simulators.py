@@ -101,6 +101,21 @@ class OneEngine(Servers):
         return super().step(actions)
 
 
+class OneConnection(Servers):
+    """A second construction fails while the first instance is open."""
+
+    is_open = False
+
+    def __init__(self):
+        if OneConnection.is_open:
+            raise RuntimeError("the connection is already active")
+        OneConnection.is_open = True
+        super().__init__()
+
+    def close(self):
+        OneConnection.is_open = False
+
+
 class Rendezvous(Servers):
     """A step or reset ends only once two instances have begun it."""
 

@@ -12,6 +12,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.reuse import reused_instances
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
 from tests.environment import heavy_simulators
 from tests.environment.heavy_simulators import LENGTH, load_is_high, meddler
 
@@ -78,6 +79,12 @@ def test_kept_instances_are_closed_at_the_end(monkeypatch):
         play_rows(factory("Servers"))
         assert len(open_instances) == EPISODES + 1  # those of validation have made room
     assert not open_instances
+
+
+def test_second_construction_that_fails_suggests_own_processes():
+    with pytest.raises(ConfigurationError, match=r"already active.* set environment\.own_process"):
+        factory("OneConnection")(2, 0)
+    factory("OneConnection")(1, 0).close()  # the first instance was closed
 
 
 def test_close_that_fails_is_a_warning(caplog):

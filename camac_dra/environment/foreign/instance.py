@@ -84,7 +84,7 @@ class Instance(CheckedEnvironment):
             try:
                 env = as_parallel(recipe.factory(index), recipe.max_steps)
             except ConfigurationError as error:
-                _suggest_own_process(error, bool(Instance._open))
+                _suggest_own_process(error, any(other._recipe is recipe for other in Instance._open))
                 raise
             self.spaces = recipe.spaces or _read_spaces(env)
             super().__init__(env, self.spaces, recipe.max_steps)
