@@ -341,6 +341,16 @@ def test_the_default_action_respects_the_mask_of_each_component(tmp_path):
     assert {tuple(action) for action in logged_actions(tmp_path, "stayer")} == {(0, 1), (1, 1)}
 
 
+def test_an_agent_that_returns_during_a_decision_was_dead_for_it(tmp_path, monkeypatch):
+    config = make_config()
+    dead = [0]
+    monkeypatch.setattr(ThreadFleet, "dead", property(lambda self: list(dead)))
+    monkeypatch.setattr(ThreadFleet, "request_decisions", lambda *arguments: dead.clear() or {})
+    with deployed(config, make_policy(config), tmp_path, agents_per_actor=4) as deployment:
+        deployment.run(1)
+    assert {row["decided_by"] for row in read_log(tmp_path)} == {"dead"}
+
+
 def test_a_real_system_is_created_once_and_called_from_one_thread(tmp_path):
     policy = make_policy(make_config())
     CALLS.clear()
