@@ -191,7 +191,7 @@ def rival_rows(name: str, results: dict[str, list[Result]], metric: ScoreMetric)
     alone, together = ours.values()
     rows.append(["no neighbours", f"{alone.mean():.3g}", "–", lead(metric.sign * (together - alone))])
     untrained = (np.mean([run["untrained"] for run in results[row]]) for row in ours)
-    rows.append(["untrained", "{:.3g}; with neighbours {:.3g}".format(*untrained), "–", "–"])
+    rows.append(["untrained", "{:.4g}; with neighbours {:.4g}".format(*untrained), "–", "–"])
     return [f"| {name} | {' | '.join(row)} |" for row in rows]
 
 
