@@ -1,4 +1,4 @@
-"""What a traffic signal observes, and rules that choose its next green phase from that alone."""
+"""A traffic signal's observations, and baselines that choose its next green phase from them alone."""
 
 from __future__ import annotations
 

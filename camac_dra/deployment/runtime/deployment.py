@@ -124,7 +124,7 @@ class Deployment(DecisionLoop[Summary]):
         self.on_effect: Callable[[Effect], None] = lambda effect: None
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
-        """Run as `DecisionLoop.run` does, and then collect what the agents have learned.
+        """Run as `DecisionLoop.run` does, and then collect the agents' online updates.
 
         Raises:
             PlantError: the plant kept failing for longer than `Options` allows.

@@ -149,7 +149,7 @@ class Deployed:
         return f"{1e3 * self.summary.latency_p99:.0f} ms", "decision latency (99th percentile)"
 
     def _cautions(self, choices: str) -> list[str]:
-        """Return the failure, the problems and the fallbacks. ``choices`` is what the agents decide."""
+        """Return the failure, the problems and the fallbacks. ``choices`` names the agents' decisions."""
         cautions = self.problem_lines()
         if self.failure is not None:
             cautions.insert(0, f"The deployment ended early: {self.failure}")

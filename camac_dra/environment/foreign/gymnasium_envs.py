@@ -209,7 +209,7 @@ class DictEnvironment(GymnasiumEnvironment):
         return dict.fromkeys(team, rewards / len(team))
 
     def _update_agents(self, observed: ByAgent, terminated: Any, truncated: Any) -> bool:
-        """Read who acts next from the results of one step, and return whether the episode is over.
+        """Read the next acting agents from a step's results, and return whether the episode is over.
 
         An agent that is done returns if it is observed after a gap, or is observed and reported as not done.
         The episode is over once all agents are done, unless ``__all__`` is false and some have yet to appear.

@@ -43,7 +43,7 @@ def random_inputs(graph: PolicyGraph, rows: int, rng: np.random.Generator) -> di
 
 
 def check_graph(policy: JointPolicy, graph: PolicyGraph, run: Callable[[Arrays], Arrays]) -> None:
-    """Raise ``CapabilityError`` unless ``run`` gives each row what `JointPolicy.act` gives it alone."""
+    """Raise ``CapabilityError`` unless ``run`` gives each row the action of `JointPolicy.act`."""
     rng = np.random.default_rng(0)
     reference = _Reference(policy.actors, policy.team, policy.config)
     pairs = []

@@ -116,7 +116,7 @@ class PolicyGraph(nn.Module):
         return self._to_own(head.to_bounds(distribution.mode())), *state, scores.t()
 
     def _network_inputs(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
-        """Return what `PolicyMapping.network_inputs` does."""
+        """Return the networks' inputs, equal to those of `PolicyMapping.network_inputs`."""
         rows = _flatten(self.observation_space, OBSERVATION, inputs)
         agents = torch.tensor(self.agents)
         agents = _look_up(agents, inputs[AGENT]) if AGENT in inputs else agents[:1].expand(rows.shape[0])
