@@ -11,7 +11,6 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import pool_capacities
 from camac_dra.environment.dynamics_api import dynamics_class
-from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.factory import warn_unused_settings
@@ -52,7 +51,6 @@ def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = F
     )
 
 
-@spare_processes()
 def check_training_setup(
     config: Config, team: PolicyMapping | None = None, *, gpu_elsewhere: bool = False
 ) -> PolicyMapping:
@@ -99,8 +97,6 @@ def check_training_setup(
 
     trained = check(config)
     _check_evaluation_variants(config, trained, check)
-    if team is None:
-        task_for(config).check_episodes()
     return trained
 
 

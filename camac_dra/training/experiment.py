@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Any
 
 from camac_dra.environment.dynamics_api import fit_run_to_data
+from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import describe_trace_costs
 from camac_dra.models.checkpoints import (
@@ -36,6 +37,7 @@ from camac_dra.training.evaluation.overview import write_references, write_verdi
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.reuse import reused_instances
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
@@ -158,7 +160,9 @@ class Experiment:
         """
         options = options or SessionOptions()
         config = fit_run_to_data(config)
-        _check_setup(config, options)
+        with spare_processes():
+            _check_setup(config, options)
+            task_for(config).check_episodes()
         run = RunDirectory.create(config)
         try:
             run.write_config(config)
