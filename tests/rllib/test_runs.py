@@ -12,7 +12,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.models import load_policy
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.runs import algorithm_config
+from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment, SessionOptions

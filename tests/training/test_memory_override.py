@@ -11,7 +11,7 @@ from ray.rllib.env.env_context import EnvContext
 
 from camac_dra.environment import Environment
 from camac_dra.models import PolicyNetwork
-from camac_dra.rllib.runs import RunEnvironment
+from camac_dra.rllib.run_sampling import RunEnvironment
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.persistence.run_directory import comparable_settings

@@ -1,0 +1,173 @@
+"""The translation of a run's settings into an RLlib configuration."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.algorithms.appo import APPOConfig
+from ray.rllib.algorithms.dqn import DQNConfig
+from ray.rllib.algorithms.impala import IMPALAConfig
+from ray.rllib.algorithms.ppo import PPOConfig
+from ray.rllib.algorithms.sac import SACConfig
+from ray.rllib.callbacks.callbacks import RLlibCallback
+
+from camac_dra.models.team import PolicyMapping
+from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
+from camac_dra.rllib.auctions import PPOAuctions
+from camac_dra.rllib.conflicts import ConflictResolution
+from camac_dra.rllib.modules import NETWORK, NetworkSpec
+from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment
+from camac_dra.rllib.scaling import ObservationScaling
+from camac_dra.rllib.strict import (
+    make_strict,
+)
+from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
+from camac_dra.training.algorithms.optimization import LearningScheduler
+from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
+from camac_dra.utils.config.requirements import sampled
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import RLLIB_TYPES, Config
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
+
+_TRAINING_SETTINGS = (
+    "learning_rate",
+    "gamma",
+    "double",
+    "dueling",
+    "target_update_freq",
+    "target_update_rate",
+)
+_SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
+
+
+def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> AlgorithmConfig:
+    """Return the RLlib configuration for a run that has completed ``steps_done`` environment steps."""
+    model = run.model
+    training = run.training
+    policy_by_agent = {
+        agent: team.policies[index] for agent, index in zip(team.agent_ids, team.assignment, strict=True)
+    }
+    network = model.model_dump(exclude_defaults=True, exclude=set(_TRAINING_SETTINGS))
+    if model.type in RLLIB_TYPES.values():
+        del network["type"]
+    callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
+    callbacks += [ConflictResolution] * (run.environment.factory is None)
+    callbacks += [ObservationScaling] * training.normalize_observations
+    num_envs, steps = sampled(run)
+    total_envs = num_envs * max(1, training.num_workers)
+    if training.num_learners > total_envs:
+        raise ConfigurationError(
+            f"training.num_learners: must be at most the total number of environments ({total_envs}), got "
+            f"{training.num_learners}. Lower training.num_learners, or raise training.num_envs (the number "
+            "of environments per sampling process)"
+        )
+
+    classes = _RECURRENT_CONFIG_CLASSES if model.recurrent_size else _CONFIG_CLASSES
+    config: AlgorithmConfig = classes[training.algorithm]()
+    config.environment(RunEnvironment, env_config={"run": run}, disable_env_checking=True)
+    config.multi_agent(
+        policies=set(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[agent]
+    )
+    settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
+    config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
+    config.callbacks(callbacks)
+    make_strict(config)
+    config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
+    config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
+    # A resumed run must not repeat its first episodes.
+    config.debugging(seed=(training.seed + steps_done) % 2**32)
+    config.reporting(
+        min_time_s_per_iteration=0,
+        min_sample_timesteps_per_iteration=total_envs * steps,
+        metrics_num_episodes_for_smoothing=total_envs,
+    )
+    config.training(gamma=model.gamma, grad_clip=training.grad_clip, grad_clip_by="global_norm")
+
+    kind = training.learning_rate_schedule
+    rate = model.learning_rate
+    rates = _schedule(
+        run, steps_done, kind, rate, FINAL_RATE_FRACTION * rate if kind == "exponential" else 0.0
+    )
+    if training.algorithm in ("DQN", "SAC"):
+        _configure_off_policy(config, run, rates, steps_done)
+        return config
+    entropy_schedule = _schedule(
+        run, steps_done, "linear", training.entropy_coeff, training.entropy_coeff_end
+    )
+    config.training(lr=rates, entropy_coeff=entropy_schedule, vf_loss_coeff=VALUE_WEIGHT)
+    if training.algorithm != "IMPALA":
+        config.training(clip_param=training.clip_param, use_kl_loss=False)
+    if not isinstance(config, PPOConfig):
+        config.env_runners(rollout_fragment_length=steps)
+        config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
+        return config
+    # Arrays count agent-steps.
+    rows = total_envs * steps * (1 if model.recurrent_size else len(team.agent_ids))
+    rows //= max(1, training.num_learners)
+    if isinstance(config, PPOAuctions):
+        config.training(rollouts_per_problem=training.rollouts_per_problem)
+    else:
+        config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
+    config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))
+    config.training(num_epochs=training.num_epochs or 4)
+    return config
+
+
+def _configure_off_policy(config: AlgorithmConfig, run: Config, rates: Any, steps_done: int) -> None:
+    """Apply the settings specific to DQN and SAC."""
+    training = run.training
+    model = run.model
+    buffer = {"type": "MultiAgentEpisodeReplayBuffer", "capacity": training.replay_buffer_size}
+    config.env_runners(rollout_fragment_length=1)
+    config.training(
+        replay_buffer_config=buffer,
+        train_batch_size_per_learner=training.batch_size,
+        num_steps_sampled_before_learning_starts=training.batch_size,
+        n_step=training.n_step,
+        tau=model.target_update_rate or 0.01,
+        target_network_update_freq=model.target_update_freq,
+    )
+    if training.algorithm == "SAC":
+        config.training(actor_lr=rates, critic_lr=rates, alpha_lr=rates, lr=None)
+        return
+    decay_steps = total_env_steps(run) // 5  # steps over which epsilon decays
+    decay = LearningScheduler("linear", training.epsilon_start, training.epsilon_end, duration=decay_steps)
+    epsilon = [[0, decay.value(steps_done)], [max(1, decay_steps - steps_done), training.epsilon_end]]
+    config.training(lr=rates, double_q=model.double, dueling=model.dueling, epsilon=epsilon)
+
+
+def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float) -> Any:
+    """Return an RLlib schedule for a hyperparameter that moves from ``start`` to ``end`` over the whole run.
+
+    RLlib counts steps from 0 again when a run is resumed. The returned schedule therefore skips the first
+    ``steps_done`` environment steps, which are already complete. If the hyperparameter never changes, the
+    result is a plain number.
+    """
+    if kind == "constant" or start == end:
+        return start
+    total = total_env_steps(run)
+    scheduler = LearningScheduler(kind, start, end, duration=total)
+    remaining = max(_SCHEDULE_SEGMENTS, total - steps_done)
+    return [
+        [
+            remaining * i // _SCHEDULE_SEGMENTS,
+            scheduler.value(steps_done + remaining * i / _SCHEDULE_SEGMENTS),
+        ]
+        for i in range(_SCHEDULE_SEGMENTS + 1)
+    ]
+
+
+_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
+    "PPO": PPOArrays,
+    AUCTION_PPO: PPOAuctions,
+    "APPO": APPOArrays,
+    "IMPALA": IMPALAArrays,
+    "DQN": DQNConfig,
+    "SAC": SACConfig,
+}
+_RECURRENT_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
+    "PPO": PPOConfig,
+    "APPO": APPOConfig,
+    "IMPALA": IMPALAConfig,
+}

@@ -1,0 +1,74 @@
+"""The environment and the callbacks with which RLlib's env runners sample for a run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from ray.rllib.callbacks.callbacks import RLlibCallback
+from ray.rllib.core.columns import Columns
+from ray.rllib.env.env_context import EnvContext
+
+from camac_dra.coordination.agreement import make_agreement
+from camac_dra.environment.adapters.rllib import RLlibEnvironment
+from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
+from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
+from camac_dra.training.environments import vector_factory
+from camac_dra.training.rollout.monitors import ExperienceMonitor
+from camac_dra.utils.schema import Config
+
+
+class RunEnvironment(RLlibEnvironment):
+    """An `RLlibEnvironment` that is configured from the full `Config` of a training run.
+
+    It uses the ``environment`` section, and also two settings from other sections: the protocol by which
+    agents reach agreement, ``training.deferral_price`` and ``training.switch_cost``.
+    """
+
+    def __init__(self, config: EnvContext) -> None:
+        """Create the environment from the `Config` in ``config["run"]``."""
+        run: Config = config["run"]
+        settings = run.model_dump(include={"environment": True, "training": {"check_memory"}})
+        problem = EnvContext(settings, config.worker_index, num_workers=config.num_workers)
+        super().__init__(problem, make_agreement(run))
+        self.core.set_deferral_price(run.training.deferral_price)
+        self.core.switch_cost = run.training.switch_cost
+
+    @staticmethod
+    def vectorized(
+        config: Mapping[str, Any], num_envs: int, seed: int, **options: Any
+    ) -> VectorMultiAgentEnvironment:
+        """Return the run's vector environment, which may be a third-party one."""
+        return vector_factory(config["run"])(num_envs, seed, **options)
+
+
+class EpisodeMeasures(RLlibCallback):
+    """Callback that reports the metrics of each episode."""
+
+    def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
+        """Add the episode's metrics to the training results."""
+        measures = env.envs[env_index].unwrapped.episode_measures
+        metrics_logger.log_value("measures", dict(measures), reduce="item_series")
+
+
+class ExperienceChecks(RLlibCallback):
+    """Callback that reports constant signals and clips outlying rewards, in samples stored as arrays."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._monitor: ExperienceMonitor | None = None
+        self._fragments = 0
+
+    def on_sample_end(
+        self, *, env_runner: Any, metrics_logger: Any, samples: list[Any], **kwargs: Any
+    ) -> None:
+        """Add any warnings to the training results."""
+        for episodes in (sample for sample in samples if isinstance(sample, ArrayEpisodes)):
+            if self._monitor is None:
+                run = env_runner.config.env_config["run"]
+                self._monitor = ExperienceMonitor(run, env_runner.env.core.agent_ids, env_runner.worker_index)
+            self._fragments += 1
+            columns = episodes.columns
+            observations, rewards, active = columns[Columns.OBS], columns[Columns.REWARDS], columns[ACTIVE]
+            for warning in self._monitor.check(self._fragments, observations, rewards, active, episodes.done):
+                metrics_logger.log_value("warnings", warning, reduce="item_series")
