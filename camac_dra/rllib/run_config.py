@@ -41,6 +41,22 @@ _TRAINING_SETTINGS = (
 _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
 
 
+class _PPOByFragments(PPOArrays):
+    """`PPOArrays` whose iteration is one fragment per environment, however many agents are present.
+
+    ``train_batch_size_per_learner`` is only the upper bound that RLlib checks ``minibatch_size`` against.
+    """
+
+    def __init__(self, algo_class: Any = None) -> None:
+        super().__init__(algo_class)
+        self.count_steps_by = "env_steps"
+
+    @property
+    def total_train_batch_size(self) -> int:
+        """Return the number of environment steps per iteration."""
+        return int(max(1, self.num_env_runners) * self.num_envs_per_env_runner * self.rollout_fragment_length)
+
+
 def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> AlgorithmConfig:
     """Return the RLlib configuration for a run that has completed ``steps_done`` environment steps."""
     model = run.model
@@ -98,8 +114,9 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     config.training(lr=rates, entropy_coeff=entropy_schedule, vf_loss_coeff=VALUE_WEIGHT)
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
-    if not isinstance(config, PPOConfig):
+    if isinstance(config, _PPOByFragments) or not isinstance(config, PPOConfig):
         config.env_runners(rollout_fragment_length=steps)
+    if not isinstance(config, PPOConfig):
         config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
         return config
     # Arrays count agent-steps.
@@ -159,7 +176,7 @@ def _schedule(run: Config, steps_done: int, kind: str, start: float, end: float)
 
 
 _CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
-    "PPO": PPOArrays,
+    "PPO": _PPOByFragments,
     AUCTION_PPO: PPOAuctions,
     "APPO": APPOArrays,
     "IMPALA": IMPALAArrays,

@@ -13,6 +13,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra.models import load_policy
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.run_config import algorithm_config
+from camac_dra.rllib.runs import RLlibTraining
 from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment, SessionOptions
@@ -97,6 +98,18 @@ def test_resumed_run_samples_different_episodes(root: Path) -> None:
     runners = [ArrayEnvRunner(config=algorithm_config(config, team, done)) for done in (0, 0, 80)]
     first, again, resumed = (runner.env.core.reset().tolist() for runner in runners)
     assert first == again != resumed
+
+
+def test_an_iteration_is_one_fragment_per_environment_even_if_agents_are_absent(ray_cluster: Any) -> None:
+    settings = {"training.trainer": "rllib", "training.total_envs": 2, "training.fragment_length": 24}
+    config = build_config("smart_grid", settings)
+    training = RLlibTraining(config, check_training_setup(config))
+    try:
+        training.train()
+    finally:
+        training.stop()
+    assert training.counters.env_steps == 2 * 24
+    assert training.counters.agent_steps < 2 * 24 * config.environment.num_agents / 2
 
 
 def test_number_of_learners_must_be_at_most_the_number_of_environments() -> None:
