@@ -9,8 +9,7 @@ Axes: T steps, B environments, N agents, n agents of a module, D finished episod
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Callable, Iterator
 from typing import Any, ClassVar
 
 import numpy as np
@@ -20,25 +19,22 @@ from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.appo import APPO, APPOConfig
 from ray.rllib.algorithms.impala import IMPALA, IMPALAConfig
 from ray.rllib.algorithms.ppo import PPO, PPOConfig
-from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.connectors.connector_v2 import ConnectorV2
 from ray.rllib.connectors.learner import LearnerConnectorPipeline
 from ray.rllib.core.columns import Columns
 from ray.rllib.evaluation.postprocessing import Postprocessing
-from ray.rllib.utils import force_list
 
-from camac_dra.rllib.env_runner import RECURRENT_UNSUPPORTED, ArrayEnvRunner
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module
+from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
-from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.modules import is_recurrent
-from camac_dra.rllib.third_party import env_creator, is_vectorized
+from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
+from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
 
-NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
 # propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.
 _FILL_VALUES = {MASK: True, Columns.ACTION_LOGP: 50.0}
@@ -87,33 +83,10 @@ class _Arrays(AlgorithmConfig):
             raise CapabilityError(RECURRENT_UNSUPPORTED)
 
     def _unsupported_settings(self) -> Iterator[str]:
-        name = type(self).__name__
-        base_name = next(cls.__name__ for cls in type(self).__mro__ if cls.__module__.startswith("ray."))
-        vectorized = is_vectorized(self.env)
-        if self.env is not None and not vectorized and env_creator(self.env) is None:
-            yield (
-                f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, a "
-                f"MultiAgentEnv class, or a name from register_env, got {self.env!r}. Use {base_name} for "
-                "other environments"
-            )
-        if vectorized and (method := _find_ignored_override(self.env)):
-            yield (
-                f"environment: {self.env.__name__}.{method} is never called with {name}. {name} runs only "
-                "the environment that vectorized(config, num_envs, seed) returns. Override the vectorized "
-                f"method too, or use {base_name}"
-            )
-        for connector in custom_connectors(self):
-            yield f"{connector}: {name} does not call connectors. Remove this setting, or use {base_name}"
-        callback_classes = [_callback_class(callback) for callback in force_list(self.callbacks_class)]
-        for method in NEVER_CALLED:
-            default_hook = getattr(RLlibCallback, method)
-            if getattr(self, f"callbacks_{method}") or any(
-                getattr(k, method, default_hook) is not default_hook for k in callback_classes
-            ):
-                yield (
-                    f"callbacks: {method} is never called with {name}, which has no episode objects. Use "
-                    f"on_episode_end, or switch to {base_name}, which calls all callbacks"
-                )
+        yield from unsupported_settings(self)
+        runner = self.env_runner_cls
+        if not (isinstance(runner, type) and issubclass(runner, ArrayEnvRunner)):
+            yield f"env_runner_cls: {type(self).__name__} needs a subclass of ArrayEnvRunner, got {runner!r}"
 
     def _sharding_errors(self) -> Iterator[str]:
         """Yield an error message if the samples cannot be divided so that every learner receives some.
@@ -121,7 +94,7 @@ class _Arrays(AlgorithmConfig):
         Samples are divided in whole blocks. In PPO, a block is all the samples of one environment. In APPO
         and IMPALA, it is one rollout fragment.
         """
-        learners = self.num_learners
+        learners = 0 if self.in_evaluation else self.num_learners
         num_envs = self.num_envs_per_env_runner * max(1, self.num_env_runners)
         if learners > num_envs:
             yield (
@@ -141,34 +114,28 @@ class _Arrays(AlgorithmConfig):
                 )
 
 
-def _find_ignored_override(env: Any) -> str | None:
-    """Return the name of a method of the class ``env`` that `ArrayEnvRunner` would bypass, or None.
-
-    That runner creates its environments by calling ``env.vectorized``. It never calls the class's own
-    ``__init__``, ``reset`` or ``step``. A subclass's changes to these methods therefore have no effect,
-    unless the subclass overrides ``vectorized`` too.
-    """
-    for cls in env.__mro__ if isinstance(env, type) else ():
-        if "vectorized" in vars(cls):
-            return None
-        for name in ("__init__", "reset", "step"):
-            if name in vars(cls):
-                return name
-    return None
-
-
-def _callback_class(callback: Any) -> Any:
-    """Return the class of a callback, which may be given as a class, a ``partial`` or a factory."""
-    target = callback.func if isinstance(callback, partial) else callback
-    return target if isinstance(target, type) else type(callback())
-
-
 class _StopsOnErrors(Algorithm):
     """An algorithm that re-raises a remote env runner's error, rather than restarting the runner."""
 
     def setup(self, config: AlgorithmConfig) -> None:
         super().setup(config)
         raise_reported_errors(algorithm=self)
+        try:
+            self._check_runners(lambda runner: runner.check())
+        except CapabilityError:
+            self.cleanup()
+            raise
+
+    def add_module(self, module_id: str, module_spec: Any, **kwargs: Any) -> Any:
+        """Add a policy as RLlib does, or raise `CapabilityError` and change nothing."""
+        if kwargs.get("add_to_env_runners", True):
+            self._check_runners(lambda runner: runner.check({module_id: module_spec.build()}))
+        return super().add_module(module_id, module_spec, **kwargs)
+
+    def _check_runners(self, check: Callable[[ArrayEnvRunner], None]) -> None:
+        for group in filter(None, (self.env_runner_group, self.eval_env_runner_group)):
+            if issubclass(group.env_runner_cls, ArrayEnvRunner):
+                group.foreach_env_runner(check, remote_worker_ids=group.healthy_env_runner_ids()[:1])
 
 
 class ArrayPPO(_StopsOnErrors, PPO):
@@ -243,6 +210,16 @@ def standardize(advantages: torch.Tensor, policy: str) -> None:
     advantages /= advantages.std(correction=0).clamp(min=1e-4)
 
 
+def _samples_of(module: str, episodes: list[ArrayEpisodes]) -> list[ArrayEpisodes]:
+    """Return the samples in which a module acted, or else any one: `InStep` needs rows for every module."""
+    return [each for each in episodes if each.agent_episodes.get(module)] or [max(episodes, key=len)]
+
+
+def _common_keys(parts: list[dict[str, Any]]) -> list[str]:
+    """Return the columns of all parts. The others hold outputs of other modules."""
+    return [key for key in parts[0] if all(key in part for part in parts)]
+
+
 class ArraysToBatch(ConnectorV2):
     """Connector that builds PPO's train batch, computing advantages with the learner's networks."""
 
@@ -257,11 +234,9 @@ class ArraysToBatch(ConnectorV2):
 
         If a module has no active agent, all of its rows are kept, but they are masked out of the loss.
         """
-        for name, agents in agents_by_module(episodes[0].modules):
-            parts = [
-                self._columns(rl_module[name].unwrapped(), each, agents) for each in episodes if len(each)
-            ]
-            columns = {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
+        for name, module in rl_module.items():
+            parts = [self._columns(module.unwrapped(), each, name) for each in _samples_of(name, episodes)]
+            columns = {key: torch.cat([part[key] for part in parts]) for key in _common_keys(parts)}
             present = columns.pop(Columns.LOSS_MASK)  # (rows,)
             if not present.any():
                 batch[name] = columns | {Columns.LOSS_MASK: present}
@@ -269,13 +244,16 @@ class ArraysToBatch(ConnectorV2):
             if not present.all():
                 columns = {key: column[present] for key, column in columns.items()}
             batch[name] = columns
-            standardize(columns[Postprocessing.ADVANTAGES], name)
+            if Postprocessing.ADVANTAGES in columns:
+                standardize(columns[Postprocessing.ADVANTAGES], name)
         return batch
 
     @torch.no_grad()
-    def _columns(self, module: Any, episodes: ArrayEpisodes, agents: Any) -> dict[str, torch.Tensor]:
-        device = next(module.parameters()).device
-        arrays = {name: column[:, :, agents] for name, column in episodes.columns.items()}
+    def _columns(self, module: Any, episodes: ArrayEpisodes, module_id: str) -> dict[str, torch.Tensor]:
+        agents, active = episodes.agents_of(module_id)
+        weights = module.parameters() if isinstance(module, torch.nn.Module) else iter(())
+        device = next(weights, torch.empty(0)).device
+        arrays = {name: column[:, :, agents] for name, column in episodes.columns.items() if name != ACTIVE}
         observations = as_tensor(arrays.pop(Columns.OBS), device)  # (T + 1, B, n, ...)
         finals = as_tensor(episodes.finals[:, agents], device)  # (D, n, ...)
 
@@ -287,15 +265,14 @@ class ArraysToBatch(ConnectorV2):
             estimates = torch.cat([module.compute_values({Columns.OBS: part}) for part in parts])
             return estimates.reshape(batch_shape).cpu().numpy()
 
-        estimated = values(observations, 3)
-        rewards, terminated, active = (
-            arrays.pop(name) for name in (Columns.REWARDS, Columns.TERMINATEDS, ACTIVE)
-        )
-        advantages = generalized_advantages(
-            rewards, estimated, values(finals, 2), terminated, episodes.done, active, **self._discounts
-        )
-        arrays[Postprocessing.ADVANTAGES] = advantages
-        arrays[Postprocessing.VALUE_TARGETS] = advantages + estimated[:-1]
+        if hasattr(module, "compute_values"):  # a heuristic has no critic
+            estimated = values(observations, 3)
+            rewards, terminated = arrays[Columns.REWARDS], arrays[Columns.TERMINATEDS]
+            advantages = generalized_advantages(
+                rewards, estimated, values(finals, 2), terminated, episodes.done, active, **self._discounts
+            )
+            arrays[Postprocessing.ADVANTAGES] = advantages
+            arrays[Postprocessing.VALUE_TARGETS] = advantages + estimated[:-1]
         arrays[Columns.LOSS_MASK] = active
         columns = {name: as_tensor(column, device) for name, column in arrays.items()}
         columns[Columns.OBS] = observations[:-1]
@@ -310,30 +287,34 @@ class ArraysToSequences(ConnectorV2):
     """
 
     def __call__(
-        self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
+        self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], rl_module: Any = None, **kwargs: Any
     ) -> dict[str, Any]:
         """Convert the episodes into a train batch for each RLModule."""
-        for name, agents in agents_by_module(episodes[0].modules):
-            parts = [self._columns(each, agents) for each in episodes]
-            batch[name] = {key: torch.from_numpy(np.concatenate([p[key] for p in parts])) for key in parts[0]}
+        names = [name for each in episodes for name in each.modules]  # aggregators miss added modules
+        for name in dict.fromkeys([*names, *(rl_module.keys() if rl_module is not None else ())]):
+            parts = [self._columns(each, name) for each in _samples_of(name, episodes)]
+            batch[name] = {
+                key: torch.from_numpy(np.concatenate([part[key] for part in parts]))
+                for key in _common_keys(parts)
+            }
         return batch
 
-    def _columns(self, episodes: ArrayEpisodes, agents: Any) -> dict[str, np.ndarray]:
+    def _columns(self, episodes: ArrayEpisodes, module_id: str) -> dict[str, np.ndarray]:
+        agents, active = episodes.agents_of(module_id)
         next_observations = episodes.columns[Columns.OBS][1:].copy()  # (T, B, N, ...)
         next_observations[episodes.done] = episodes.finals
         ends = episodes.done.copy()  # (T, B)
         ends[-1] = True
         columns = dict(episodes.columns)
         observations = columns.pop(Columns.OBS)[:-1]
-        active = columns.pop(ACTIVE)
-        kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, N, 2)
-        rows = kept[:, :, agents].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
+        columns[Columns.LOSS_MASK] = np.ones_like(columns.pop(ACTIVE))
+        kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, n, 2)
+        rows = kept.transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
         def interleave(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
             pairs = np.stack([steps[:, :, agents], following[:, :, agents]], axis=3)  # (T, B, n, 2, ...)
             return pairs.transpose(1, 2, 0, *range(3, pairs.ndim))[rows]
 
-        columns[Columns.LOSS_MASK] = np.ones_like(active)
         flat = {
             name: interleave(column, np.full_like(column, _FILL_VALUES.get(name, 0)))
             for name, column in columns.items()

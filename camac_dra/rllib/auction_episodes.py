@@ -16,7 +16,7 @@ from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
-from camac_dra.rllib.episodes import LOWER_BIDS, RowCount
+from camac_dra.rllib.episodes import LOWER_BIDS, LacksEpisodeData, RowCount
 
 SCORES = "scores"  # column: the network's output at sampling time
 
@@ -32,7 +32,7 @@ class Bids(NamedTuple):
     won: np.ndarray  # (Q,) bool
 
 
-class AuctionEpisodes(MultiAgentEpisode):
+class AuctionEpisodes(LacksEpisodeData, MultiAgentEpisode):
     """The conflicts of ``num_steps`` environment steps, as columns (Q, ...) for one ``module``."""
 
     def __init__(self, columns: dict[str, np.ndarray], num_steps: int, module: str) -> None:

@@ -6,6 +6,7 @@ Axes: B environments, N agents, K capacity groups, R resources, Q bids.
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -26,6 +27,7 @@ from camac_dra.rllib.auction_episodes import AuctionEpisodes, Bids, conflict_col
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
+from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 from camac_dra.utils.schema.algorithms import AUCTION_RULES
 
@@ -45,7 +47,17 @@ class AuctionEnvRunner(ArrayEnvRunner):
         core.whole_episodes = True
         return core
 
-    def _sample(
+    def check(self, added: Mapping[str, Any] | None = None) -> None:
+        """Also refuse a second policy."""
+        if added:
+            raise CapabilityError("add_module: PPOAuctions needs one policy for all bidders")
+        super().check()
+
+    @property
+    def _policy(self) -> str:
+        return self._running.modules[0]
+
+    def _collect(
         self,
         *,
         explore: bool,
@@ -53,10 +65,10 @@ class AuctionEnvRunner(ArrayEnvRunner):
         num_episodes: int | None = None,
         **kwargs: Any,
     ) -> list[Any]:
-        core = self._checked_core()
         if needs_reset(self):
             self._reset_all()
-            set_needs_reset(self, False)
+            set_needs_reset(self, self.config.in_evaluation)
+        core = self._checked_core()
         episodes = num_episodes or (num_timesteps or 0) / core.episode_length
         return [self._play(core, explore) for _ in range(math.ceil(episodes / self.num_envs))]
 
@@ -65,7 +77,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         core = self.env.core
         assert isinstance(core, VectorEnvironment)
         core.config.must_have("with PPOAuctions", action_type="priority", agreement=None, **AUCTION_RULES)
-        if not isinstance(module := self.module[self._modules[0]], BidderModule):
+        if not isinstance(module := self.module[self._policy], BidderModule):
             raise CapabilityError(
                 f"rl_module_spec: PPOAuctions needs a network from network_spec, got {type(module).__name__}"
             )
@@ -82,13 +94,14 @@ class AuctionEnvRunner(ArrayEnvRunner):
             steps.append(step)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
         advantages = rollout_advantages(rewards, bids.auction, self._rollouts, self.config.gamma)
-        self._log_step_counts(advantages.size, [advantages.size] * core.num_agents)
-        return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._modules[0])
+        by_agent = [advantages.size] * core.num_agents
+        self._log_step_counts(advantages.size, by_agent, {self._policy: sum(by_agent)})
+        return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._policy)
 
     def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray]:
         """Hold one step's auctions, and return the bids and the team's rewards (B,)."""
         state = core.state
-        module = self.module[self._modules[0]]
+        module = self.module[self._policy]
         env_index, agent = requesters(state.offer.most)
         is_present = core.present[env_index, agent]
         bidders = env_index, agent = env_index[is_present], agent[is_present]
@@ -97,7 +110,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
         actions = np.zeros((*core.present.shape, 1), np.float32)
         actions[env_index, agent, 0] = module.actor.head.to_environment(torch.from_numpy(values))
-        result = core.step(actions)
+        result = self.env.step(actions)
         self._track_episodes(result)
 
         limits = np.isfinite(state.capacity).any(axis=0)  # (K, R)
@@ -113,15 +126,17 @@ class AuctionEnvRunner(ArrayEnvRunner):
         )
         return bids, result.rewards.sum(axis=1)
 
-    def _log_returns(self, ended: np.ndarray) -> None:
+    def _log_returns(self, episodes: list[EpisodeSummary]) -> None:
         """Log one summary of the batch: RLlib takes longer to log each episode than it took to play."""
-        returns = self._episode_returns.sum(axis=1)
-        by_agent = zip(self.env.core.agent_ids, self._episode_returns.mean(axis=0).tolist(), strict=True)
+        agents = self.env.agents
+        table = np.array([[episode.returns.get(agent, 0.0) for agent in agents] for episode in episodes])
+        returns = table.sum(axis=1)
+        by_agent = zip(agents, table.mean(axis=0).tolist(), strict=True)
         means = {
-            EPISODE_LEN_MEAN: self._episode_lengths.mean(),
+            EPISODE_LEN_MEAN: np.mean([len(episode) for episode in episodes]),
             EPISODE_RETURN_MEAN: returns.mean(),
             EPISODE_AGENT_RETURN_MEAN: dict(by_agent),
-            EPISODE_MODULE_RETURN_MEAN: {self._modules[0]: returns.mean()},
+            EPISODE_MODULE_RETURN_MEAN: {self._policy: returns.mean()},
         }
         self.metrics.log_dict(means, window=1)
         self.metrics.log_value(EPISODE_RETURN_MIN, returns.min(), reduce="min", window=1)

@@ -1,22 +1,25 @@
 """An RLlib env runner that steps all environments and agents at once.
 
-Axes: T steps, B environments, N agents, n agents of a module.
+Axes: T steps, B environments, N agents.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Hashable, Sequence
+import logging
+from collections import defaultdict
+from collections.abc import Hashable, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any
 
 import numpy as np
 import torch
 from gymnasium import spaces
+from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.callbacks.utils import make_callback
 from ray.rllib.core.columns import Columns
 from ray.rllib.env import INPUT_ENV_SINGLE_SPACES, INPUT_ENV_SPACES
 from ray.rllib.env.env_context import EnvContext
+from ray.rllib.env.env_runner import NUM_ENV_STEP_FAILURES_LIFETIME
 from ray.rllib.utils.metrics import (
     NUM_AGENT_STEPS_SAMPLED,
     NUM_AGENT_STEPS_SAMPLED_LIFETIME,
@@ -31,7 +34,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module, get_agent_modules
+from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.rllib.internals import (
     log_episode,
@@ -41,16 +44,14 @@ from camac_dra.rllib.internals import (
     runner_seed,
     set_needs_reset,
 )
-from camac_dra.rllib.modules import MODULES
+from camac_dra.rllib.refusals import check_actions, check_module
+from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
 from camac_dra.rllib.third_party import factory_of, is_vectorized
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
-RECURRENT_UNSUPPORTED = (
-    "model.recurrent_size: PPOArrays, APPOArrays and IMPALAArrays do not support recurrent networks. Set "
-    "it to null, or use a standard RLlib configuration such as PPOConfig"
-)
+logger = logging.getLogger(__name__)
 
 
 class ArrayEnv:
@@ -58,13 +59,16 @@ class ArrayEnv:
 
     Attributes:
         core: the wrapped vector environment.
-        envs: one stand-in object per environment, for callbacks to read. Each has three attributes. ``core``
-            is the wrapped vector environment. ``episode_measures`` holds the metrics of the last finished
-            episode. ``gave_way`` (N,) is the fraction of each agent's requests denied in that episode.
+        envs: for callbacks, the instances of a user's ``MultiAgentEnv``, or else a stand-in per environment
+            with three attributes. ``core`` is the wrapped vector environment. ``episode_measures`` holds the
+            metrics of the last finished episode. ``gave_way`` (N,) is the fraction of each agent's requests
+            denied in that episode.
+        agents: (N,) the ids as ``policy_mapping_fn`` expects them; they need not be strings.
+        failed: whether the latest reset or step raised an exception.
     """
 
-    def __init__(self, core: VectorMultiAgentEnvironment) -> None:
-        self.core = core
+    def __init__(self, core: Any, vectorized: bool) -> None:
+        self.core: VectorMultiAgentEnvironment = core
         self.num_envs = core.num_envs
         self.observation_space = spaces.Dict(dict.fromkeys(core.agent_ids, core.single_observation_space))
         self.action_space = spaces.Dict(dict.fromkeys(core.agent_ids, core.single_action_space))
@@ -72,16 +76,30 @@ class ArrayEnv:
         self.single_action_space = self.action_space
         self.unwrapped = self
         self.close = core.close
-        self.envs = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
-        for sub_env in self.envs:
-            sub_env.unwrapped = sub_env
+        self.failed = False
+        self.agents: Sequence[Hashable] = core.agent_ids if vectorized else core.spaces.names
+        self._stand_ins = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
+        for stand_in in self._stand_ins:
+            stand_in.unwrapped = stand_in
+        self.envs = self._stand_ins if vectorized else [env.env for env in core.envs]
 
-    def record_episodes(self, result: StepResult) -> None:
-        """Store the metrics of finished episodes."""
-        for index, env_index in enumerate(np.flatnonzero(result.done)):
-            self.envs[env_index].episode_measures = result.episodes[index]
+    def reset(self, seed: int | None) -> np.ndarray:
+        """Start new episodes, and return their observations (B, N, ...)."""
+        self.failed = True
+        observations = self.core.reset(seed)
+        self.failed = False
+        return observations
+
+    def step(self, actions: np.ndarray) -> StepResult:
+        """Advance all environments, and store the metrics of finished episodes."""
+        self.failed = True
+        result = self.core.step(actions)
+        self.failed = False
+        for index, env_index in enumerate(np.flatnonzero(result.done) if result.episodes else ()):
+            self._stand_ins[env_index].episode_measures = result.episodes[index]
             if result.gave_way is not None:
-                self.envs[env_index].gave_way = result.gave_way[index]
+                self._stand_ins[env_index].gave_way = result.gave_way[index]
+        return result
 
 
 class ArrayEnvRunner(ReportingEnvRunner):
@@ -89,15 +107,13 @@ class ArrayEnvRunner(ReportingEnvRunner):
 
     It comes from the environment class's ``vectorized(config, num_envs, seed)``, or else consists of
     instances of a ``MultiAgentEnv``. Modules, weights, state, callbacks and metrics work as in RLlib's
-    standard runner, with these exceptions:
-
-    - No connectors are called.
-    - Each agent keeps the same policy in every episode.
-    - The only episode callback is `on_episode_end`. Its ``episode`` argument is a dict of episode metrics.
+    standard runner, except that no connectors are called, and the only episode callback is `on_episode_end`.
+    That and ``policy_mapping_fn`` get an `EpisodeSummary`.
     """
 
     env: ArrayEnv
     _observations: np.ndarray  # (B, N, ...) input of the next policy step
+    _running: RunningEpisodes
 
     def make_env(self) -> None:
         """Create the environment and notify the callbacks."""
@@ -118,12 +134,12 @@ class ArrayEnvRunner(ReportingEnvRunner):
         entropy = None if settings.get("seed") is None else [settings["seed"], self.worker_index or 0]
         own_seed = runner_seed(self)
         seed = np.random.SeedSequence(entropy if own_seed is None else own_seed).generate_state(1)[0]
+        self._env_seed = int(seed)
         with in_worker(self.worker_index or 0, runners):
-            core = self._make_core(dict(settings), int(seed))
-        self.env = ArrayEnv(core)
+            core = self._make_core(dict(settings), self._env_seed)
+        self.env = ArrayEnv(core, is_vectorized(self.config.env))
         self._credit = RewardCredit.of(core, self.config.gamma)
         set_needs_reset(self, True)
-        self._modules = get_agent_modules(self.config, self._own_ids(core))  # (N,)
         context = EnvContext(settings, worker_index=self.worker_index, num_workers=runners)
         self._run_callbacks("on_environment_created", env_context=context)
 
@@ -131,10 +147,6 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if is_vectorized(self.config.env):
             return self.config.env.vectorized(settings, self.num_envs, seed)
         return factory_of(self.config)(self.num_envs, seed)
-
-    def _own_ids(self, core: Any) -> Sequence[Hashable]:
-        """Return the agents' ids as ``policy_mapping_fn`` expects them; they need not be strings."""
-        return core.agent_ids if is_vectorized(self.config.env) else core.spaces.names
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""
@@ -145,40 +157,54 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return {
             INPUT_ENV_SPACES: env_spaces,
             INPUT_ENV_SINGLE_SPACES: env_spaces,
-            **dict.fromkeys(self._modules, module_spaces),
+            **dict.fromkeys(self.config.policies, module_spaces),
         }
 
     def make_module(self) -> None:
-        """Create the networks.
-
-        Recurrent networks are rejected, because their hidden state is stored in RLlib's episode objects,
-        which this runner does not use.
-        """
+        """Create the networks. The algorithm checks those of remote runners, whose errors RLlib hides."""
         super().make_module()
-        if self.module is not None and self.module.is_stateful():
-            raise CapabilityError(RECURRENT_UNSUPPORTED)
-        masked = self.env is not None and getattr(getattr(self.env.core, "spaces", None), "masked", False)
-        for network in self.module.values() if self.module is not None else ():
-            if masked and not is_vectorized(self.config.env) and type(network) not in MODULES.values():
-                raise CapabilityError(
-                    f"rl_module_spec: {type(network).__name__} would not see the action masks in the "
-                    "observations. Build the policy with network_spec"
-                )
-            network.eval()  # otherwise RLlib toggles every layer's mode at every step
+        if not self.worker_index:
+            self.check()
 
-    def _sample(
+    def check(self, added: Mapping[str, Any] | None = None) -> None:
+        """Raise `CapabilityError` unless arrays can run the policies, or those that are to be ``added``."""
+        if self.env is None or self.module is None:
+            return
+        check_actions(self.config, self.env.core)
+        policies = {name: module for name, module in self.module.items() if name in self.config.policies}
+        for name, module in (added or policies).items():
+            check_module(name, module, self.module, self.config, self.env.core)
+
+    def _sample(self, *, random_actions: bool = False, **options: Any) -> list[Any]:
+        if random_actions:
+            raise CapabilityError(
+                "random_actions: is not supported with arrays. Use a standard RLlib configuration such as "
+                "PPOConfig"
+            )
+        for module in self.module.values():
+            if isinstance(module, torch.nn.Module) and module.training:
+                module.eval()  # otherwise RLlib toggles every layer's mode at every step
+        restarts = self.config.num_consecutive_env_runner_failures_tolerance
+        for _ in range(restarts if self.config.restart_failed_sub_environments else 0):
+            try:
+                return self._collect(**options)
+            except Exception:
+                if not self.env.failed:
+                    raise
+                logger.exception("an environment failed, so this env runner creates new ones")
+                self.metrics.log_value(NUM_ENV_STEP_FAILURES_LIFETIME, 1, reduce="lifetime_sum")
+                self.make_env()
+        return self._collect(**options)
+
+    def _collect(
         self,
         *,
+        explore: bool,
         num_timesteps: int | None = None,
         num_episodes: int | None = None,
-        explore: bool,
-        random_actions: bool = False,
         force_reset: bool = False,
-    ) -> list[ArrayEpisodes]:
-        assert not random_actions, (
-            "random_actions is not supported by the array env runner. Only off-policy algorithms use this "
-            "option, and they need RLlib's standard env runner"
-        )
+    ) -> list[Any]:
+        """Return one `ArrayEpisodes`, or none if no step is asked for."""
         core = self.env.core
         by_episode = num_episodes is not None
         if force_reset or by_episode or needs_reset(self):
@@ -188,13 +214,14 @@ class ArrayEnvRunner(ReportingEnvRunner):
         by_agent = self.config.count_steps_by == "agent_steps"
         columns: list[dict[str, np.ndarray]] = []
         observation_steps = [self._observations]
+        assignments = []
         done = []
         finals = [self._observations[:0]]
         count = 0
         while count < target:
             masks = getattr(core, "action_masks", None)  # (B, N, A)
-            outputs = self._compute_actions(observation_steps[-1], masks, explore)
-            result = core.step(self._to_env_actions(outputs[Columns.ACTIONS]))
+            outputs = self._compute_actions(observation_steps[-1], masks, explore, len(done) * self.num_envs)
+            result = self.env.step(self._to_env_actions(outputs[Columns.ACTIONS]))
             rewards = result.rewards.astype(np.float32)
             outcomes = {
                 Columns.REWARDS: rewards,
@@ -203,6 +230,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             }
             columns.append(outputs | outcomes)
             observation_steps.append(result.observations.copy())
+            assignments.append(self._running.assignment)
             done.append(result.done)
             if result.final_observations is not None:
                 finals.append(result.final_observations)
@@ -212,14 +240,18 @@ class ArrayEnvRunner(ReportingEnvRunner):
         self._observations = observation_steps[-1]
         if not done:
             return []
-        stacked = {name: np.stack([step[name] for step in columns]) for name in columns[0]}
+        stacked, ends = _stack(columns), np.stack(done)
         stacked[Columns.OBS] = np.stack(observation_steps)
         if self._credit is not None:
             decisions = {name: column for name, column in stacked.items() if name not in outcomes}
             rewards, terminated, active = (stacked[name] for name in outcomes)
-            self._credit.assign(decisions, rewards, terminated, active, np.stack(done), core.present)
-        episodes = ArrayEpisodes(stacked, np.stack(done), np.concatenate(finals), self._modules)
-        self._log_step_counts(len(episodes), [len(rows) for rows in episodes.agent_episodes.values()])
+            self._credit.assign(decisions, rewards, terminated, active, ends, core.present)
+        if by_episode:  # only whole episodes count
+            stacked[ACTIVE] &= np.logical_or.accumulate(ends[::-1])[::-1, :, None]
+        modules = self._running.modules
+        episodes = ArrayEpisodes(stacked, ends, np.concatenate(finals), modules, np.stack(assignments))
+        by_module = {name: len(rows) for name, rows in episodes.agent_episodes.items()}
+        self._log_step_counts(len(episodes), stacked[ACTIVE].sum((0, 1)).tolist(), by_module)
         return [episodes]
 
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
@@ -235,87 +267,97 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return clip_action(actions, space) if self.config.clip_actions else actions
 
     def _reset_all(self) -> None:
-        """Reset all environments and the episode statistics."""
-        self._observations = self.env.core.reset().copy()  # (B, N, ...)
+        """Start new episodes in all environments. As in RLlib, seeded evaluations play the same ones."""
+        repeats = self.config.in_evaluation and self.config.seed is not None and needs_reset(self)
+        self._observations = self.env.reset(self._env_seed if repeats else None).copy()  # (B, N, ...)
         if self._credit is not None:
             self._credit.reset()
-        batch_shape = self._observations.shape[:2]
-        self._episode_returns = np.zeros(batch_shape)  # (B, N) in the running episodes
-        self._active_steps = np.zeros(batch_shape, int)  # (B, N)
-        self._episode_lengths = np.zeros(self.num_envs, int)
-        self._episode_starts = np.full(self.num_envs, time.perf_counter())
+        hooks = [callback.on_episode_end for callback in runner_callbacks(self)]
+        built_in = ("camac_dra.", RLlibCallback.__module__)  # these read no rewards
+        watched = any(not getattr(hook, "__module__", "").startswith(built_in) for hook in hooks)
+        watched |= bool(self.config.callbacks_on_episode_end)
+        self._running = RunningEpisodes(self.num_envs, self.env.agents, keeps_rewards=watched)
+        self._begin_episodes(list(range(self.num_envs)))
+
+    def _begin_episodes(self, envs: list[int]) -> None:
+        self._running.begin(envs, self.config.policy_mapping_fn, self.module.keys())
 
     @torch.no_grad()
     def _compute_actions(
-        self, observations: np.ndarray, masks: np.ndarray | None, explore: bool
+        self, observations: np.ndarray, masks: np.ndarray | None, explore: bool, steps: int
     ) -> dict[str, np.ndarray]:
-        """Return the actions (B, N, ...) and the other policy outputs that the learners need."""
-        columns: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
+        """Return the actions (B, N, ...) and the other policy outputs that the learners need.
+
+        ``steps`` counts this sample's environment steps. An output is zero for modules that lack it.
+        """
+        inputs = {Columns.OBS: observations} | ({} if masks is None else {MASK: masks})
+        flat = {key: column.reshape(-1, *column.shape[2:]) for key, column in inputs.items()}
         device = runner_device(self)
-        for name, agents in agents_by_module(self._modules):
-            batch = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1).to(device)}
-            if masks is not None:
-                batch[MASK] = torch.from_numpy(masks[:, agents]).flatten(0, 1).to(device)
-            module = self.module[name]
-            outputs = (module.forward_exploration if explore else module.forward_inference)(batch)
-            distribution_class = (
-                module.get_exploration_action_dist_cls()
-                if explore
-                else module.get_inference_action_dist_cls()
-            )
-            distribution = distribution_class.from_logits(outputs[Columns.ACTION_DIST_INPUTS])
-            actions = (distribution if explore else distribution.to_deterministic()).sample()
-            outputs |= {Columns.ACTIONS: actions, Columns.ACTION_LOGP: distribution.logp(actions)}
-            for column, values in outputs.items():
-                part = values.cpu().unflatten(0, (self.num_envs, -1)).numpy()
-                if column not in columns:
-                    columns[column] = np.empty((*observations.shape[:2], *part.shape[2:]), part.dtype)
-                columns[column][:, agents] = part
-        return columns
+        batch = {
+            name: {key: torch.from_numpy(column[rows]).to(device) for key, column in flat.items()}
+            for name, rows in self._running.rows.items()
+        }
+        if explore:
+            lifetime = self.num_env_steps_sampled_lifetime + steps * (self.config.num_env_runners or 1)
+            outputs = self.module.forward_exploration(batch, t=lifetime)
+        else:
+            outputs = self.module.forward_inference(batch)
+        space = self.env.core.single_action_space
+        size = len(flat[Columns.OBS])
+        dtype = np.float32 if isinstance(space, spaces.Box) else np.int64
+        columns: dict[str, np.ndarray] = {Columns.ACTIONS: np.zeros((size, *(space.shape or ())), dtype)}
+        for name, rows in self._running.rows.items():
+            for key, values in _with_actions(self.module[name], outputs[name], explore).items():
+                part = values.cpu().numpy() if isinstance(values, torch.Tensor) else np.asarray(values)
+                if key not in columns:
+                    columns[key] = np.zeros((size, *part.shape[1:]), part.dtype)
+                if part.dtype == object or part.shape[1:] != columns[key].shape[1:]:
+                    raise CapabilityError(
+                        f"rl_module_spec: the output {key!r} of policy {name!r} must be an array of one "
+                        f"shape for all policies, got {part.dtype} {part.shape[1:]}. Use a standard RLlib "
+                        "configuration such as PPOConfig"
+                    )
+                columns[key][rows] = part
+        by_agent = {key: part.reshape(self.num_envs, -1, *part.shape[1:]) for key, part in columns.items()}
+        return by_agent if masks is None else by_agent | {MASK: masks}
 
     # Metrics and callbacks
 
     def _track_episodes(self, result: StepResult) -> None:
-        """Accumulate per-agent returns and log finished episodes."""
-        self._episode_returns += result.rewards
-        self._active_steps += result.active
-        self._episode_lengths += 1
-        ended = np.flatnonzero(result.done)
-        if not len(ended):
+        """Record a step. Log the episodes that it ended, and choose the policies of the next ones."""
+        ended = self._running.add_step(result)
+        if not ended:
             return
-        self.env.record_episodes(result)
-        self._log_returns(ended)
-        for index, episode_metrics in zip(ended.tolist(), result.episodes, strict=True):
+        self._log_returns(list(ended.values()))
+        for index, episode in ended.items():
             self._run_callbacks(
-                "on_episode_end", episode=episode_metrics, env_index=index, rl_module=self.module
+                "on_episode_end",
+                episode=episode,
+                prev_episode_chunks=[],
+                env_index=index,
+                rl_module=self.module,
             )
-        for sums in (self._episode_returns, self._active_steps, self._episode_lengths):
-            sums[ended] = 0
-        self._episode_starts[ended] = time.perf_counter()
+        self._begin_episodes(list(ended))
         self.metrics.log_value(NUM_EPISODES, len(ended), reduce="sum")
         self.metrics.log_value(NUM_EPISODES_LIFETIME, len(ended), reduce="lifetime_sum")
 
-    def _log_returns(self, ended: np.ndarray) -> None:
-        agents = self.env.core.agent_ids
-        now = time.perf_counter()
-        for index in ended.tolist():
-            returns = self._episode_returns[index].tolist()
-            by_module = dict.fromkeys(self._modules, 0.0)
-            for module, amount in zip(self._modules, returns, strict=True):
-                by_module[module] += amount
-            by_agent = dict(zip(agents, returns, strict=True))
-            active_steps = dict(zip(agents, self._active_steps[index].tolist(), strict=True))
-            seconds = now - self._episode_starts[index]
-            length = int(self._episode_lengths[index])
-            log_episode(self, length, seconds, by_agent, by_module, active_steps)
+    def _log_returns(self, episodes: list[EpisodeSummary]) -> None:
+        names = dict(zip(self.env.agents, self.env.core.agent_ids, strict=True))
+        for episode in episodes:
+            by_module: dict[str, float] = defaultdict(float)
+            for agent, amount in episode.returns.items():
+                by_module[episode.module_for(agent)] += amount
+            by_agent = {names[agent]: amount for agent, amount in episode.returns.items()}
+            steps = {names[agent]: count for agent, count in episode.steps.items()}
+            log_episode(self, len(episode), episode.get_duration_s(), by_agent, dict(by_module), steps)
 
-    def _log_step_counts(self, env_steps: int, agent_steps: list[int]) -> None:
+    def _log_step_counts(self, env_steps: int, by_agent: list[int], by_module: dict[str, int]) -> None:
         counts: dict[tuple[str, str, tuple[str, ...]], int]
         counts = {(NUM_ENV_STEPS_SAMPLED, NUM_ENV_STEPS_SAMPLED_LIFETIME, ()): env_steps}
-        for agent, module, steps in zip(self.env.core.agent_ids, self._modules, agent_steps, strict=True):
+        for agent, steps in zip(self.env.core.agent_ids, by_agent, strict=True):
             counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = steps
-            key = (NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (module,))
-            counts[key] = counts.get(key, 0) + steps
+        for module, steps in by_module.items():
+            counts[NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (module,)] = steps
         for (metric, lifetime, key_suffix), count in counts.items():
             self.metrics.log_value((metric, *key_suffix), count, reduce="sum")
             self.metrics.log_value(
@@ -328,3 +370,22 @@ class ArrayEnvRunner(ReportingEnvRunner):
         make_callback(
             name, callbacks_objects=runner_callbacks(self), callbacks_functions=functions, kwargs=arguments
         )
+
+
+def _with_actions(module: Any, outputs: dict[str, Any], explore: bool) -> dict[str, Any]:
+    """Return a module's outputs with actions and their log-probabilities, unless it chose actions itself."""
+    if Columns.ACTIONS in outputs:
+        return outputs
+    kind = module.get_exploration_action_dist_cls() if explore else module.get_inference_action_dist_cls()
+    distribution = kind.from_logits(outputs[Columns.ACTION_DIST_INPUTS])
+    actions = (distribution if explore else distribution.to_deterministic()).sample()
+    return {Columns.ACTIONS: actions, Columns.ACTION_LOGP: distribution.logp(actions)} | outputs
+
+
+def _stack(steps: list[dict[str, np.ndarray]]) -> dict[str, np.ndarray]:
+    """Return the columns (T, ...), with zeros for the steps in which no module had such an output."""
+    examples = {name: column for step in steps for name, column in step.items()}
+    return {
+        name: np.stack([step[name] if name in step else np.zeros_like(example) for step in steps])
+        for name, example in examples.items()
+    }

@@ -1,26 +1,41 @@
 """The array-based sample format that env runners send to learners.
 
-Axes: T steps, B environments, N agents, D finished episodes.
+Axes: T steps, B environments, N agents, n agents of a module, M modules, D finished episodes.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import CapabilityError
 
 ACTIVE = "active"  # column: whether an agent took part in a step
 MASK = "action_mask"  # column, or entry of a Dict observation: which actions are valid
 LOWER_BIDS = "lower_bids"  # column in auctions: the number of following rows that belong to the same conflict
 
 
-class ArrayEpisodes(MultiAgentEpisode):
+class EpisodeDataError(CapabilityError, AttributeError):
+    """A user's code asks for a part of RLlib's episodes that arrays do not keep."""
+
+
+class LacksEpisodeData:
+    """Mixin for stand-ins of RLlib's episodes, which refuses their missing attributes by name."""
+
+    def __getattr__(self, name: str) -> Any:
+        raise EpisodeDataError(
+            f"episode.{name}: is not available with arrays, which have no episode objects. Use a standard "
+            "RLlib configuration such as PPOConfig"
+        )
+
+
+class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
     """A batch of T steps from B environments, stored as arrays in place of RLlib's episodes.
 
     RLlib divides episodes among its learners by slicing them at step indices. This class adjusts those
@@ -30,21 +45,52 @@ class ArrayEpisodes(MultiAgentEpisode):
         columns: (T, B, N, ...) arrays by name; observations are (T + 1, B, N, ...).
         done: (T, B) True where an episode ended.
         finals: (D, N, ...) final observations of those episodes, ordered by (step, environment).
-        modules: (N,) the module that controls each agent.
+        modules: (M,) module IDs.
+        assignment: (T, B, N) each agent's index into ``modules``, which is constant within an episode.
     """
 
     def __init__(
-        self, columns: dict[str, np.ndarray], done: np.ndarray, finals: np.ndarray, modules: Sequence[str]
+        self,
+        columns: dict[str, np.ndarray],
+        done: np.ndarray,
+        finals: np.ndarray,
+        modules: Sequence[str],
+        assignment: np.ndarray,
     ) -> None:
         """Store the sampled arrays."""
         self.columns = columns
         self.done = done
         self.finals = finals
         self.modules = tuple(modules)
-        rows = columns[ACTIVE].sum((0, 1))  # (N,)
+        self.assignment = assignment
+        active = columns[ACTIVE]
+        shared = len(modules) == 1
+        rows = [np.count_nonzero(active)] if shared else np.bincount(assignment[active], None, len(modules))
         self.agent_episodes = {
-            agent: RowCount(module, int(rows[agent])) for agent, module in enumerate(self.modules)
+            module: RowCount(module, int(count)) for module, count in zip(modules, rows, strict=True)
         }
+
+    def agents_of(self, module: str) -> tuple[Any, np.ndarray]:
+        """Return the agents that a module ever controls, and where (T, B, n) they acted for it.
+
+        If these are all agents, the indices are a slice, so that indexing with them copies no data. A module
+        without agents gets the first, which never acts for it.
+        """
+        active = self.columns[ACTIVE]
+        if self.modules == (module,):
+            return slice(None), active
+        if module not in self.modules or not self._controls[self.modules.index(module)].any():
+            return slice(1), np.zeros_like(active[:, :, :1])
+        index = self.modules.index(module)
+        agents = slice(None) if self._controls[index].all() else np.flatnonzero(self._controls[index])
+        return agents, active[:, :, agents] & (self.assignment[:, :, agents] == index)
+
+    @cached_property
+    def _controls(self) -> np.ndarray:
+        """(M, N) whether a module controls an agent in any step."""
+        controls = np.zeros((len(self.modules), self.assignment.shape[2]), bool)
+        controls[self.assignment, np.arange(controls.shape[1])] = True
+        return controls
 
     def __len__(self) -> int:
         """Return the number of environment steps, T * B."""
@@ -73,7 +119,9 @@ class ArrayEpisodes(MultiAgentEpisode):
         envs = slice(first, last)
         selected = np.isin(np.nonzero(self.done)[1], np.arange(self.done.shape[1])[envs])  # (D,)
         columns = {name: column[:, envs] for name, column in self.columns.items()}
-        return ArrayEpisodes(columns, self.done[:, envs], self.finals[selected], self.modules)
+        return ArrayEpisodes(
+            columns, self.done[:, envs], self.finals[selected], self.modules, self.assignment[:, envs]
+        )
 
     def __getitem__(self, item: Any) -> ArrayEpisodes:
         """Delegate to `slice`."""
@@ -86,33 +134,6 @@ class ArrayEpisodes(MultiAgentEpisode):
         """
 
 
-def get_agent_modules(config: Any, agents: Sequence[Hashable]) -> list[str]:
-    """Return the ID of the RLModule that ``config.policy_mapping_fn`` assigns to each agent.
-
-    Raises:
-        ConfigurationError: the function fails when it is called without an episode.
-    """
-    try:
-        return [config.policy_mapping_fn(agent, None) for agent in agents]
-    except (AttributeError, TypeError) as error:
-        raise ConfigurationError(
-            f"policy_mapping_fn: failed when called with episode=None ({error}). ArrayEnvRunner and "
-            "save_policies call this function without an episode. Select the policy from the agent ID only"
-        ) from error
-
-
-def agents_by_module(modules: Sequence[str]) -> list[tuple[str, Any]]:
-    """Return (module, agent indices) pairs, given the module of each agent (N,).
-
-    If all agents share one module, the indices are a slice, so that indexing with them copies no data.
-    """
-    names = dict.fromkeys(modules)
-    agent_modules = np.array(modules)
-    return [
-        (name, slice(None) if len(names) == 1 else np.flatnonzero(agent_modules == name)) for name in names
-    ]
-
-
 def without_mask(observation: Any) -> Any:
     """Remove the action mask from a Dict observation or observation space; return other inputs unchanged."""
     if not isinstance(observation, Mapping | spaces.Dict):
@@ -122,7 +143,7 @@ def without_mask(observation: Any) -> Any:
 
 
 @dataclass(frozen=True)
-class RowCount:
+class RowCount(LacksEpisodeData):
     """A stand-in for a single-agent episode. RLlib reads only the module id and the length from it."""
 
     module_id: str

@@ -9,7 +9,6 @@ from typing import Any
 
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
-from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -26,7 +25,6 @@ from camac_dra.rllib.connectors import (
     with_normalized_actions,
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.episodes import get_agent_modules
 from camac_dra.rllib.modules import (
     MODULES,
     NETWORK,
@@ -35,6 +33,7 @@ from camac_dra.rllib.modules import (
     SoftActorCriticModule,
     network_config,
 )
+from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.rllib.third_party import factory_of
 from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
 from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
@@ -91,8 +90,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         ConfigurationError: an agent's policy changes between episodes, or a setting cannot be saved.
         OutputError: ``path`` is not writable, or the disk is full.
     """
-    environment, connectors = _inspect_env_runner(algorithm)
-    mapping = _constant_mapping(algorithm.config, environment.own_ids)
+    environment, connectors, mapping = _inspect_env_runner(algorithm)
     modules = _trained_modules(algorithm, mapping)
     first = next(iter(modules.values()))
     team = replace(_with_policies(environment.team, mapping), rows=first.model_config.get("shows_rows", True))
@@ -140,8 +138,11 @@ def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:
     }
 
 
-def _inspect_env_runner(algorithm: Algorithm) -> tuple[TrainedEnvironment, Connectors]:
-    """Return the environment and connectors of one of the env runners that collect samples."""
+def _inspect_env_runner(algorithm: Algorithm) -> tuple[TrainedEnvironment, Connectors, list[str]]:
+    """Return the environment, connectors and agents' modules of one of the env runners that collect samples.
+
+    A league changes the mapping in the env runners, without telling the algorithm.
+    """
     group = algorithm.env_runner_group
     if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner, AuctionEnvRunner):
         raise CapabilityError(
@@ -149,31 +150,36 @@ def _inspect_env_runner(algorithm: Algorithm) -> tuple[TrainedEnvironment, Conne
             f"{group.env_runner_cls.__name__}. Instead, {USE_RLLIB}"
         )
 
-    def inspect(runner: Any) -> tuple[TrainedEnvironment, Connectors] | CapabilityError:
+    def inspect(runner: Any) -> tuple[TrainedEnvironment, Connectors, list[str]] | ConfigurationError:
         try:
-            return inspect_environment(runner), inspect_connectors(runner)
-        except CapabilityError as error:  # RLlib would terminate a remote runner that raises
+            environment = inspect_environment(runner)
+            return (
+                environment,
+                inspect_connectors(runner),
+                _constant_mapping(runner.config, environment.own_ids),
+            )
+        except ConfigurationError as error:  # RLlib would terminate a remote runner that raises
             return error
 
     remote = group.healthy_env_runner_ids()[:1]
     (answer,) = group.foreach_env_runner(inspect, local_env_runner=not remote, remote_worker_ids=remote)
-    if isinstance(answer, CapabilityError):
+    if isinstance(answer, ConfigurationError):
         raise answer
     return answer
 
 
 def _constant_mapping(config: Any, agents: Sequence[Hashable]) -> list[str]:
     """Return the ID of each agent's RLModule (N,), after checking that it stays the same across episodes."""
-    mapping = get_agent_modules(config, agents)
-    for _ in range(MAPPING_TRIALS):
-        episode = MultiAgentEpisode()
-        for agent, name in zip(agents, mapping, strict=True):
-            if (other := config.policy_mapping_fn(agent, episode)) != name:
+    trials = (EpisodeSummary().map_agents(agents, config.policy_mapping_fn) for _ in range(MAPPING_TRIALS))
+    mapping = next(trials)
+    for trial in trials:
+        for agent, name, other in zip(agents, mapping, trial, strict=True):
+            if other != name:
                 raise ConfigurationError(
                     f"policy_mapping_fn: agent {agent!r} was mapped to both {name!r} and {other!r} in "
-                    "different episodes. A checkpoint can store only one policy per agent. Reload the "
-                    "algorithm with a policy_mapping_fn that always returns the same policy for a given "
-                    f"agent, or {USE_RLLIB}"
+                    "different episodes. A checkpoint can store only one policy per agent. Give the env "
+                    "runners a policy_mapping_fn that always returns the same policy for a given agent, or "
+                    f"{USE_RLLIB}"
                 )
     return mapping
 

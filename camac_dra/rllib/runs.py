@@ -106,7 +106,7 @@ class RLlibTraining:
         self.episodes = _logged_items(runner_results, "measures")
         agent_returns = runner_results.get("agent_episode_returns_mean", {})
         if agent_returns:
-            self.returns = np.array([[agent_returns[agent] for agent in self.team.agent_ids]])
+            self.returns = np.array([[agent_returns.get(agent, 0.0) for agent in self.team.agent_ids]])
         self.counters.iterations += 1
         self.counters.env_steps += int(runner_results.get("num_env_steps_sampled", 0))
         self.counters.agent_steps += int(sum(runner_results.get("num_agent_steps_sampled", {}).values()))

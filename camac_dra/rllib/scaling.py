@@ -6,7 +6,7 @@ This project's own trainer, which does not use RLlib's algorithms, scales observ
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Any
 
 import numpy as np
@@ -14,12 +14,13 @@ import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
+from ray.rllib.utils.metrics import LEARNER_RESULTS, NUM_MODULE_STEPS_TRAINED
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
 from camac_dra.rllib.auction_episodes import AuctionEpisodes
-from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, agents_by_module, without_mask
+from camac_dra.rllib.episodes import ArrayEpisodes, without_mask
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 _NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
@@ -92,47 +93,85 @@ class ObservationScaling(RLlibCallback):
 
     Each policy has its own running mean and standard deviation. They cover all observations that the
     policy's agents have made so far, except outliers. The networks receive the new statistics after each
-    ``train()`` call, so the scaling stays fixed during that call.
+    ``train()`` call, so the scaling stays fixed during that call. A policy outside ``policies_to_train``
+    keeps its scaling. One whose weights were replaced continues from the statistics in those weights.
     """
 
     def __init__(self) -> None:
         """Start with empty statistics."""
         self._moments: dict[str, RobustMoments] = {}  # by module
+        self._applied: dict[str, RunningMoments] = {}  # as the networks last reported them
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
         """Raise `CapabilityError` if no network supports observation scaling."""
-        _get_actors(algorithm.env_runner.module)
+        if algorithm.env_runner is not None:
+            _get_actors(algorithm.env_runner.module)
 
     def on_sample_end(self, *, env_runner: Any, samples: list[Any], **kwargs: Any) -> None:
         """Record the moments of the sampled observations."""
+        actors = _get_actors(env_runner.module)
         by_module = defaultdict(list)
-        for name, observations in _iter_observations(samples):
+        for name, observations in _iter_observations(samples, actors):
             by_module[name].append(observations)
-        for name, actor in _get_actors(env_runner.module).items():
-            if name in by_module:
-                stacked = torch.from_numpy(np.concatenate(by_module[name]))
-                actor.observation_scaler.record(stacked.reshape(-1, *actor.input_shape))
+        for name, parts in by_module.items():
+            stacked = torch.from_numpy(np.concatenate(parts))
+            actors[name].observation_scaler.record(stacked.reshape(-1, *actors[name].input_shape))
 
-    def on_train_result(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Merge the moments from all env runners and apply them to all networks.
+    def on_train_result(self, *, algorithm: Any, result: Any = None, **kwargs: Any) -> None:
+        """Merge the moments from all env runners and apply them to the networks that are being trained.
 
         Raises:
             TrainingDivergedError: an observation was not finite; the scaling is left unchanged.
         """
-        for name, actor in _get_actors(algorithm.env_runner.module).items():
-            if name not in self._moments:  # continue from restored moments, if any
-                self._moments[name] = RobustMoments.from_running_moments(actor.observation_scaler.moments())
+        results = (result or {}).get(LEARNER_RESULTS, {})
+        updated = {name for name, metrics in results.items() if metrics.get(NUM_MODULE_STEPS_TRAINED, 0) > 0}
+        trained = _on_learners(algorithm, lambda learner: _trained_moments(learner, updated))
+        for name, current in trained.items():
+            if not _are_equal(current, self._applied.get(name)):
+                self._moments[name] = RobustMoments.from_running_moments(current)
+        changed = set()
         for runner_moments in algorithm.env_runner_group.foreach_env_runner(_pop_moments):
             for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):
                     raise TrainingDivergedError(f"policy {name!r}: {sampled}")
-                self._moments[name] = self._moments[name].merge(sampled)
-        if any(statistics.count for statistics in self._moments.values()):
-            moments = {name: statistics.without_outliers() for name, statistics in self._moments.items()}
-            algorithm.learner_group.foreach_learner(lambda learner: _apply_moments(learner.module, moments))
-            algorithm.env_runner_group.foreach_env_runner(
-                lambda runner: _apply_moments(runner.module, moments)
-            )
+                if name in trained and sampled.count:
+                    self._moments[name] = self._moments[name].merge(sampled)
+                    changed.add(name)
+        if changed:
+            moments = {name: self._moments[name].without_outliers() for name in changed}
+            self._applied |= _on_learners(algorithm, lambda learner: _apply_moments(learner.module, moments))
+            for group in filter(None, (algorithm.env_runner_group, algorithm.eval_env_runner_group)):
+                group.foreach_env_runner(lambda runner: _apply_moments(runner.module, moments))
+
+
+def _on_learners(
+    algorithm: Any, call: Callable[[Any], dict[str, RunningMoments]]
+) -> dict[str, RunningMoments]:
+    """Call a function with every learner, and return the first one's answer."""
+    answer = next(iter(algorithm.learner_group.foreach_learner(call))).get()
+    if isinstance(answer, Exception):  # of a remote learner
+        raise answer
+    return answer
+
+
+def _trained_moments(learner: Any, updated: set[str]) -> dict[str, RunningMoments]:
+    """Return the moments in the networks that a learner trains.
+
+    If ``policies_to_train`` is a function that needs a batch, these are the ones that were just ``updated``.
+    """
+
+    def is_trained(name: str) -> bool:
+        try:
+            return bool(learner.should_module_be_updated(name, None))
+        except (AttributeError, TypeError):
+            return name in updated
+
+    actors = _get_actors(learner.module)
+    return {name: actor.observation_scaler.moments() for name, actor in actors.items() if is_trained(name)}
+
+
+def _are_equal(moments: RunningMoments, other: RunningMoments | None) -> bool:
+    return other is not None and np.array_equal([moments.mean, moments.squares], [other.mean, other.squares])
 
 
 def _get_actors(module: MultiRLModule) -> dict[str, Any]:
@@ -162,22 +201,27 @@ def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedE
     }
 
 
-def _apply_moments(module: MultiRLModule, moments: dict[str, RunningMoments]) -> None:
-    for name, network in module.items():
-        for part in network.unwrapped().modules():
+def _apply_moments(module: MultiRLModule, moments: dict[str, RunningMoments]) -> dict[str, RunningMoments]:
+    """Set the moments of the policies that ``module`` has, and return them as the networks store them."""
+    actors = {name: actor for name, actor in _get_actors(module).items() if name in moments}
+    for name in actors:
+        for part in module[name].unwrapped().modules():
             if isinstance(part, _FromRaw):
                 part.set_moments(moments[name])
+    return {name: actor.observation_scaler.moments() for name, actor in actors.items()}
 
 
-def _iter_observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
-    """Yield each module id with the observations (rows, *shape) of its agents."""
+def _iter_observations(samples: list[Any], names: Collection[str]) -> Iterator[tuple[str, np.ndarray]]:
+    """Yield the modules among ``names`` with the observations (rows, *shape) of their agents."""
     for episode in samples:
-        if isinstance(episode, AuctionEpisodes):
-            yield episode.module, episode.columns[Columns.OBS]
-        elif isinstance(episode, ArrayEpisodes):
-            observations = episode.columns[Columns.OBS][:-1]  # (T, B, N, *shape)
-            for name, agents in agents_by_module(episode.modules):
-                yield name, observations[:, :, agents][episode.columns[ACTIVE][:, :, agents]]
-        else:
-            for single in episode.agent_episodes.values():
-                yield single.module_id, np.asarray(without_mask(single.get_observations()), np.float32)
+        for single in episode.agent_episodes.values():
+            name = single.module_id
+            if name not in names:
+                continue
+            if isinstance(episode, AuctionEpisodes):
+                yield name, episode.columns[Columns.OBS]
+            elif isinstance(episode, ArrayEpisodes):
+                agents, active = episode.agents_of(name)
+                yield name, episode.columns[Columns.OBS][:-1, :, agents][active]
+            else:
+                yield name, np.asarray(without_mask(single.get_observations()), np.float32)

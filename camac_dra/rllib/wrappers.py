@@ -47,20 +47,20 @@ def inspect_environment(runner: Any) -> TrainedEnvironment:
             it or send it other actions.
     """
     arrays = isinstance(runner, ArrayEnvRunner)
-    env = runner.env.core if arrays else runner.env.unwrapped.envs[0]
-    core: Any = env if arrays else getattr(env.unwrapped, "core", None)
+    vectorized = arrays and is_vectorized(runner.config.env)
+    env = runner.env.core if vectorized else runner.env.unwrapped.envs[0]
+    core: Any = env if vectorized else getattr(env.unwrapped, "core", None)
     if isinstance(core, VectorEnvironment):
-        _check_unmodified(env, core, arrays)
+        _check_unmodified(env, core, vectorized)
         return TrainedEnvironment(
             PolicyMapping.of(VectorEnvironment(core.config)), core.agent_ids, core.config
         )
-    if env_creator(runner.config.env) is None or (arrays and is_vectorized(runner.config.env)):
+    if env_creator(runner.config.env) is None or vectorized:
         raise CapabilityError(
             "environment: checkpoints support only RLlibEnvironment, other MultiAgentEnv classes without a "
             f"vectorized method, and names from register_env, got {runner.config.env!r}. Instead, {USE_RLLIB}"
         )
-    if not arrays:
-        core = _as_third_party(env)
+    core = runner.env.core if arrays else _as_third_party(env)
     return TrainedEnvironment(PolicyMapping.of(core), core.spaces.names, None)
 
 

@@ -26,8 +26,9 @@ from ray.rllib.utils.metrics.metrics_logger import MetricsLogger
 from ray.rllib.utils.minibatch_utils import MiniBatchCyclicIterator, ShardEpisodesIterator
 from ray.rllib.utils.spaces.space_utils import unsquash_action
 
-from camac_dra.rllib.arrays import NEVER_CALLED, ArraysToSequences
+from camac_dra.rllib.arrays import ArraysToSequences
 from camac_dra.rllib.modules import MODULES
+from camac_dra.rllib.refusals import NEVER_CALLED
 from tests.rllib.small import KINDS, small
 from tests.rllib.test_episodes import episodes
 

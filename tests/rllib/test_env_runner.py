@@ -215,10 +215,17 @@ def test_batch_with_fewer_fragments_than_learners_is_rejected() -> None:
         config.validate()
 
 
-def test_episode_dependent_policy_mapping_is_rejected() -> None:
-    config = small("PPOArrays").multi_agent(policy_mapping_fn=lambda agent, episode: episode.id_)
-    with pytest.raises(ConfigurationError, match="policy_mapping_fn: failed when called with episode=None"):
-        ArrayEnvRunner(config=config)
+@pytest.mark.parametrize(
+    ("mapping", "message"),
+    [
+        (lambda agent, episode: "other", r"must return one of the policies \['shared'\], got 'other'"),
+        (lambda agent, episode: episode.get_infos(), r"failed .* episode\.get_infos: is not available"),
+    ],
+)
+def test_invalid_policy_mapping_is_rejected(mapping: Any, message: str) -> None:
+    runner = ArrayEnvRunner(config=small("PPOArrays").multi_agent(policy_mapping_fn=mapping))
+    with pytest.raises(ConfigurationError, match=f"policy_mapping_fn: {message}"):
+        runner.sample()
 
 
 def test_array_runner_rejects_a_tune_trainable_specified_by_algorithm_name() -> None:

@@ -35,7 +35,8 @@ def episodes(num_envs: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
         Columns.ACTION_LOGP: np.full(rows.shape, np.log(0.5), np.float32),
         ACTIVE: rows,
     }
-    return ArrayEpisodes(columns, done, np.full((1, agents, 1), 999, np.float32), ["a", "b"])
+    finals = np.full((1, agents, 1), 999, np.float32)
+    return ArrayEpisodes(columns, done, finals, ["a", "b"], np.broadcast_to(agent, rows.shape))
 
 
 def test_sequences_end_with_the_final_observation() -> None:

@@ -23,10 +23,13 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-m
 
 def scale(runner: Any, samples: list[Any]) -> None:
     """Invoke the callback as an algorithm would if its only env runner had returned these samples."""
+    learner = SimpleNamespace(module=runner.module, should_module_be_updated=lambda *_: True)
     algorithm = SimpleNamespace(
-        env_runner=runner,
+        eval_env_runner_group=None,
         env_runner_group=SimpleNamespace(foreach_env_runner=lambda call: [call(runner)]),
-        learner_group=SimpleNamespace(foreach_learner=lambda call: []),
+        learner_group=SimpleNamespace(
+            foreach_learner=lambda call: [SimpleNamespace(get=lambda: call(learner))]
+        ),
     )
     callback = ObservationScaling()
     callback.on_sample_end(env_runner=runner, samples=samples)
