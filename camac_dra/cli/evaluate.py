@@ -8,11 +8,16 @@ from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
-from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, QUIET, TRUST
+from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command
-from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config, uses_stored_config
+from camac_dra.cli.session import (
+    cluster_address,
+    prepare_session,
+    resolve_checkpoint_and_config,
+    uses_stored_config,
+)
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, path_option
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
 
 if TYPE_CHECKING:
@@ -38,6 +43,13 @@ OPTIONS = {
         "Compare with these comma-separated heuristics. You can also pass 'all' or 'none'. By default, the "
         "heuristics that suit the environment are used.",
     ),
+    "--num_workers": option(
+        "N",
+        "Spread expensive episodes over N worker processes, with the same results. By default, the main "
+        "process plays them all.",
+        type=int,
+        dest="workers",
+    ),
     "--record": path_option(
         "FILE.hdf5",
         "Also save the trained agents' observations and actions in all episodes to this HDF5 file.",
@@ -59,6 +71,16 @@ def _check_outputs(args: argparse.Namespace) -> None:
             )
 
 
+def _worker_options(args: argparse.Namespace) -> tuple[int, str | None]:
+    """Return the number of workers, and the address of their cluster."""
+    from camac_dra.training.evaluation.spreading import is_spread
+
+    count = check_integer("--num_workers", args.workers or 0, 0, ConfigurationError)
+    if args.address is not None and not is_spread(count):
+        raise ConfigurationError(f"--address: needs --num_workers 2 or more, got {count}")
+    return count, cluster_address(args) if is_spread(count) else None
+
+
 def _save_schedules(result: ComparisonResult, path: str) -> None:
     from camac_dra.training.evaluation.schedule_result import ScheduleComparison
     from camac_dra.training.evaluation.schedules import write_schedules
@@ -76,12 +98,14 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+    from camac_dra.training.evaluation.own_workers import evaluation_workers
     from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import make_display, show
 
     _check_outputs(args)
+    workers, address = _worker_options(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
     config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
     check_output_files(config, args.schedule, args.json)
@@ -101,7 +125,11 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     names = [name for name in names if name != policy.name]
     display = make_display(quiet=args.quiet)
     title = f"Evaluating {policy.name} and its baselines"
-    with baselines_in_background(config, names) as background, comparison_progress(display, title):
+    with (
+        baselines_in_background(config, names, 0 if address else workers) as background,
+        evaluation_workers(workers, config, address, display),
+        comparison_progress(display, title),
+    ):
         result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
     show(result.table())  # print this first, since writing the files may fail
     if args.schedule is not None:
@@ -129,6 +157,6 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _evaluate,
     "Compare a trained policy with heuristics and the optimum.",
-    {**POLICY, **CONFIG, **DATA, **SCHEDULE, **OPTIONS, **JSON_OUTPUT, **QUIET, **TRUST},
+    {**POLICY, **CONFIG, **DATA, **SCHEDULE, **OPTIONS, **JSON_OUTPUT, **CLUSTER, **TRUST},
     epilog=SETTINGS_HELP,
 )

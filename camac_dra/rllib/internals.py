@@ -40,6 +40,12 @@ def connector_pipelines(runner: MultiAgentEnvRunner) -> tuple[Any, Any]:
     return runner._env_to_module, runner._module_to_env
 
 
+def healthy_actors(group: EnvRunnerGroup) -> list[Any]:
+    """Return the healthy remote env runners. The group's own calls cannot be awaited singly or cancelled."""
+    actors = group._worker_manager.actors()
+    return [actors[index] for index in group.healthy_env_runner_ids()]
+
+
 def runner_seed(runner: MultiAgentEnvRunner) -> int | None:
     """Return the seed that RLlib derives from ``config.seed`` for this runner, and does not publish."""
     return runner._seed

@@ -20,6 +20,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
+from camac_dra.rllib.internals import healthy_actors
 from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.rllib.strict import (
     EnvRunnersDownError,
@@ -123,6 +124,10 @@ class RLlibTraining:
     def joint_policy(self) -> JointPolicy:
         """Return a snapshot of the current policies for inference."""
         return joint_policy(self._run, self.team, self._learner_state()["weights"])
+
+    def workers(self) -> list[Any]:
+        """Return the Ray actors of the healthy env runners."""
+        return healthy_actors(self.rllib.env_runner_group)
 
     def get_training_state(self) -> dict[str, Any]:
         """Return weights, optimisers and counters."""

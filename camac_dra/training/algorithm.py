@@ -71,6 +71,10 @@ class TrainingAlgorithm(Protocol):
         """Return a copy of the current policies, for inference."""
         ...
 
+    def workers(self) -> list[Any]:
+        """Return the Ray actors that sample and are up now. Between iterations, they can run other calls."""
+        ...
+
     def get_training_state(self) -> dict[str, Any]:
         """Return the state needed to resume training, as a dict.
 
@@ -199,6 +203,10 @@ class ArrayAlgorithm:
     def joint_policy(self) -> JointPolicy:
         """Return a copy of the current policies, for inference."""
         return JointPolicy(self._actors(), self.team, self.learner.config)
+
+    def workers(self) -> list[Any]:
+        """Return the Ray actors of the workers that are up."""
+        return self._rollout.workers()
 
     def stop(self) -> None:
         """Close the environments, and stop all workers."""

@@ -37,6 +37,7 @@ from camac_dra.training.evaluation.overview import write_references, write_verdi
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.reuse import reused_instances
+from camac_dra.training.evaluation.spreading import is_spread
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
@@ -50,7 +51,7 @@ from camac_dra.training.persistence.run_directory import (
     has_only_startup_files,
     recorded_data,
 )
-from camac_dra.training.training_loop import Status, TrainingLoop
+from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import trust_arguments
@@ -113,7 +114,7 @@ class Experiment:
         training = config.training
         started = time.monotonic()
         with ExitStack() as stack:
-            stack.enter_context(reused_instances())
+            stack.enter_context(spare_processes())
             processes = count_extra_processes(config)
             stack.enter_context(
                 ray_session(
@@ -145,8 +146,11 @@ class Experiment:
             else:
                 self.algorithm = make_algorithm(config, team)
             stack.callback(self.algorithm.stop)
-            self.loop = TrainingLoop(config, self.algorithm, run, options.display)
-            self.loop.startup_seconds = time.monotonic() - started
+            startup_seconds = time.monotonic() - started
+            with spread_over(self.algorithm, config):  # recognising a competitive game takes episodes
+                self.loop = TrainingLoop(config, self.algorithm, run, options.display)
+            self.loop.startup_seconds = startup_seconds
+            stack.enter_context(reused_instances())
             self._session = stack.pop_all()
 
     @classmethod
@@ -160,19 +164,24 @@ class Experiment:
         """
         options = options or SessionOptions()
         config = fit_run_to_data(config)
+        probes_later = is_spread(config.training.num_workers)  # with the workers' help
         with spare_processes():
             _check_setup(config, options)
-            task_for(config).check_episodes()
+            if not probes_later:
+                task_for(config).check_episodes()
         run = RunDirectory.create(config)
-        try:
+        with ExitStack() as undo:
+            undo.callback(run.discard)
             run.write_config(config)
             run.add_provenance(_provenance(config))
             if (message := describe_trace_costs(config.environment)) is not None:
                 options.display.say(message)
-            return cls(config, run, options)
-        except BaseException:
-            run.discard()
-            raise
+            experiment = cls(config, run, options)
+            undo.callback(experiment._session.close)
+            if probes_later:
+                experiment.loop.task.check_episodes()
+            undo.pop_all()
+        return experiment
 
     @classmethod
     def resume(
@@ -315,9 +324,10 @@ class Experiment:
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        comparison = evaluate_against_baselines(
-            policy, self.config, heuristics, self.run.path, learning=learning, background=background
-        )
+        with spread_over(self.algorithm, self.config):
+            comparison = evaluate_against_baselines(
+                policy, self.config, heuristics, self.run.path, learning=learning, background=background
+            )
         begin_stage("report")
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, render_as_text(comparison.table()))

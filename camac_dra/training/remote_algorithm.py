@@ -70,6 +70,10 @@ class RemoteAlgorithm:
         """Fetch the current policies from the GPU node, and return a copy whose tensors are on the CPU."""
         return self._call("joint_policy")
 
+    def workers(self) -> list[Any]:
+        """Return the Ray actors of the workers that are up."""
+        return self._call("workers")
+
     def get_training_state(self) -> dict[str, Any]:
         """Return the state for a checkpoint."""
         return self._call("get_training_state")

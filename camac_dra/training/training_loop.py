@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import asdict
 from enum import Enum
 from functools import cached_property
@@ -17,9 +18,20 @@ from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.competition import Champion
 from camac_dra.training.evaluation.episodes import validation_episodes
-from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
+from camac_dra.training.evaluation.overview import (
+    TRAINING_REWARD,
+    overview_scalars,
+    plan_preview,
+    preview_due,
+)
+from camac_dra.training.evaluation.progress import tracked
+from camac_dra.training.evaluation.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.global_generators import global_generators, set_global_generators
+from camac_dra.training.global_generators import (
+    global_generators,
+    preserved_global_generators,
+    set_global_generators,
+)
 from camac_dra.training.metrics import (
     Row,
     TrainingHistory,
@@ -43,6 +55,7 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
+LONG_SECONDS = 2.0  # after which a validation shows its progress
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
 
 
@@ -96,6 +109,7 @@ class TrainingLoop:
         self._seconds_before = 0.0
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
+        self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
         self.status = Status.TRAINING
 
     @property
@@ -192,9 +206,13 @@ class TrainingLoop:
         self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
         self._display.begin(self._title(), counters.env_steps, self._total)
         try:
-            with time_limit(math.inf) as self._limit, StopRequest(self._on_stop_signal) as stop:
+            with (
+                time_limit(math.inf) as self._limit,
+                StopRequest(self._on_stop_signal) as stop,
+                spread_over(self.algorithm, self.config),
+            ):
                 if not counters.iterations:
-                    self._events.add_scalars(self._preview(0), 0)
+                    self._preview(0)
                 status = self.train(lambda: self._ended(stop))
                 needs_evaluation = status is not Status.INTERRUPTED and self._current_score() is None
                 if needs_evaluation and not self._try_evaluate():
@@ -331,40 +349,62 @@ class TrainingLoop:
             | {"timing/agent_steps_per_second": rate}
             | ({} if score is None else {TRAINING_REWARD: score})
             | self._record_breakdown(result)
-            | conflict_scalars(result)
-            | self._preview(before["env_steps"]),
+            | conflict_scalars(result),
             counters["env_steps"],
         )
+        self._preview(before["env_steps"])
         if score is not None:
             self._reward = score
+        self._show_progress(rate)
+
+    def _show_progress(self, rate: float | None) -> None:
         validation = self.history.evaluations[-1] if self.history.evaluations else None
         remark = self.task.describe_progress(self._reward, validation)
-        self._display.update(counters["env_steps"], rate, self._seconds_left(), remark)
+        self._display.update(self.algorithm.counters.env_steps, rate, self._seconds_left(), remark)
+
+    @contextmanager
+    def _validation_progress(self) -> Iterator[None]:
+        """Show the progress of the block's evaluation in place of the remark, once it has proved long."""
+        long_from = time.monotonic() + LONG_SECONDS
+        done = min(self.algorithm.counters.env_steps, self._total - 1)  # a final update is always printed
+
+        def show(share: float, stage: str) -> None:
+            if time.monotonic() > long_from:
+                self._display.update(done, None, None, f"validating, {share:.0%} done")
+
+        with tracked(show):
+            yield
+        if time.monotonic() > long_from:
+            self._show_progress(None)
 
     @property
     def _shows_validations(self) -> bool:
         """Whether validations are points of the overview curves."""
         return self.measure is not None or self.task.curve_budget.shows_validations(self.config)
 
-    def _preview(self, steps_before: int) -> dict[str, float]:
-        """Run an extra evaluation for TensorBoard, and return the scalars to log.
+    def _preview(self, steps_before: int) -> None:
+        """Run an extra evaluation for TensorBoard, if one is due and the loop has no custom ``measure``.
 
-        The evaluation does not affect the training history or the global random generators. The result is
-        empty if no extra evaluation is due in this iteration. It is also empty if the loop has a custom
-        evaluation function (``measure``).
+        It affects neither the training history nor the global random generators. Previews that would leave
+        workers idle wait for later ones, or for the next validation.
         """
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
         if not due or self.measure is not None:
-            return {}
+            return
         if counters.iterations and self._shows_validations and self._evaluation_due():
-            return {}
-        generators = global_generators()
-        policy = self.algorithm.joint_policy()
-        policy.action_mode = self._action_mode()
-        scalars = preview(self.config, policy, self._champion())
-        set_global_generators(generators)
-        return scalars
+            return
+        with preserved_global_generators():
+            policy = self.algorithm.joint_policy()
+            policy.action_mode = self._action_mode()
+            self._previews.append((counters.env_steps, plan_preview(self.config, policy, self._champion())))
+            if not leaves_workers_idle():
+                self._log_previews()
+
+    def _log_previews(self) -> None:
+        while self._previews and self._events is not None:
+            env_steps, scalars = self._previews.pop(0)
+            self._events.add_scalars(scalars(), env_steps)
 
     def _record_breakdown(self, result: dict[str, Any]) -> Row:
         """Record per-policy and per-agent metrics, and return them as TensorBoard scalars.
@@ -389,9 +429,11 @@ class TrainingLoop:
         try:
             custom = self.measure
             policy = self.algorithm.joint_policy
-            measures = validate(self.config, policy(), self._champion()) if custom is None else custom()
+            with self._validation_progress():
+                measures = validate(self.config, policy(), self._champion()) if custom is None else custom()
         except OutOfTimeError:
             return False
+        self._log_previews()
         counters = self.algorithm.counters
         progress = {"iteration": counters.iterations, "env_steps": counters.env_steps}
         self.history.add_evaluation({**progress, "episodes": counters.episodes, **measures})
@@ -471,6 +513,11 @@ class TrainingLoop:
         latest = self._run.checkpoints.latest()
         kept = f"the last good checkpoint is {latest}"
         return kept if best is None or best.path == latest else f"{kept}, and the best is {best.path}"
+
+
+def spread_over(algorithm: TrainingAlgorithm, config: Config) -> AbstractContextManager[None]:
+    """Return a block in which evaluations use the workers of ``algorithm``."""
+    return spreading(config.training.num_workers, algorithm.workers)
 
 
 def _resume_command(run: RunDirectory, config: Config) -> str:

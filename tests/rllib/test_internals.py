@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import ray
 import torch
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.callbacks.callbacks import RLlibCallback
@@ -129,6 +130,8 @@ def test_synchronous_and_asynchronous_results_are_watched(ray_cluster: Any) -> N
     group = EnvRunnerGroup(config=config, num_env_runners=1, local_env_runner=False)
     seen: list[Any] = []
     try:
+        (actor,) = internals.healthy_actors(group)
+        assert ray.get(actor.__ray_call__.remote(lambda runner: runner.worker_index), timeout=60) == 1
         internals.watch_remote_results(group, seen.append)
         group.foreach_env_runner(lambda _: "first", local_env_runner=False, timeout_seconds=60)
         group.foreach_env_runner_async(lambda _: "second")

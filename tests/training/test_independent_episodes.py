@@ -127,7 +127,7 @@ STATEFUL = ["history", "counter", "global_in_constructor"]
 
 @pytest.mark.parametrize("seeding", ["reset", "method", *STATEFUL, *IN_CONSTRUCTOR, *ELSEWHERE])
 def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(policy, seeding, monkeypatch):
-    monkeypatch.setattr("camac_dra.training.evaluation.foreign.MAX_EVALUATION_ENVS", 2)  # several batches
+    monkeypatch.setattr("camac_dra.training.evaluation.rows.MAX_EVALUATION_ENVS", 2)  # several batches
     problem = lottery(seeding).environment
     before = random.getstate()
     trained, *others = compare_foreign(policy, problem, 4, 0).rows

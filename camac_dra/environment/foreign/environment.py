@@ -151,6 +151,12 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self._begin_episodes([draw_seed(self._rng) for _ in self.copies])
         return self.observations
 
+    def skip_episodes(self, count: int) -> None:
+        """Let the next `reset` of an isolated environment begin ``count`` episodes later."""
+        for _ in range(count):
+            draw_seed(self._rng)
+        self._episodes += count
+
     def step(self, actions: np.ndarray) -> StepResult:
         """Step all environments with actions (B, N) or (B, N, D), ignoring those of absent agents.
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Hashable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
 from weakref import WeakSet
@@ -22,7 +22,7 @@ from camac_dra.environment.foreign.checked import (
 )
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
-from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
+from camac_dra.environment.foreign.seeding import preserved, seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.states import StateReader
 from camac_dra.environment.foreign.values import copy_data
@@ -166,6 +166,16 @@ class Instance(CheckedEnvironment):
     def _count_event(self) -> None:
         Instance._events += 1
         self._events_seen = Instance._events
+
+
+@contextmanager
+def preserved_shared_generators() -> Iterator[None]:
+    """Restore the `shared_generators` of the open instances at the end, since isolated episodes seed them."""
+    envs = {type(getattr(each.env, "unwrapped", each.env)): each.env for each in Instance._open}
+    with ExitStack() as stack:
+        for generator in (generator for env in envs.values() for generator in shared_generators(env)):
+            stack.enter_context(preserved(generator))
+        yield
 
 
 def _suggest_own_process(error: ConfigurationError, disturbed: bool) -> None:

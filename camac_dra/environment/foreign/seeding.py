@@ -8,6 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
 
@@ -38,6 +39,23 @@ def shared_generators(env: Any) -> list[Any]:
     kinds = _generator_classes()
     values = (value for owner in owners for value in vars(owner).values())
     return list({id(value): value for value in values if issubclass(type(value), kinds)}.values())
+
+
+@contextmanager
+def preserved(generator: Any) -> Iterator[None]:
+    """Restore the state of one of the `shared_generators` at the end of the block."""
+    if isinstance(generator, np.random.Generator):
+        restore = partial(setattr, generator.bit_generator, "state", generator.bit_generator.state)
+    elif hasattr(generator, "get_state"):
+        restore = partial(generator.set_state, generator.get_state())
+    elif isinstance(generator, random.SystemRandom):  # it has no state
+        restore = partial(generator.seed)
+    else:
+        restore = partial(generator.setstate, generator.getstate())
+    try:
+        yield
+    finally:
+        restore()
 
 
 @contextmanager

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from camac_dra.models.heuristics import make_heuristic
@@ -16,6 +17,7 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     selection_seed,
 )
+from camac_dra.training.evaluation.spreading import Planned, current_queue, offload
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
@@ -32,8 +34,15 @@ OPTIMUM = BaselineJob("")
 """The computation of the optimum of the held-out episodes."""
 
 
-def run_job(job: BaselineJob, config: Config) -> Result:
-    """Return a job's result from the cache, or compute and cache it.
+def plan_job(job: BaselineJob, config: Config) -> Planned[Result]:
+    """Plan `run_job`. A worker may compute the result, but only this process uses the cache."""
+    if current_queue() is None or is_cached(job, config):
+        return partial(run_job, job, config)
+    return partial(run_job, job, config, offload(partial(_compute, job, config), is_complete))
+
+
+def run_job(job: BaselineJob, config: Config, planned: Planned[Result] | None = None) -> Result:
+    """Return a job's result from the cache, or compute it unless it is ``planned``, and cache it.
 
     The optimum may use half of ``evaluation_time_limit``. If that limit is zero, the cache is not read.
 
@@ -43,7 +52,7 @@ def run_job(job: BaselineJob, config: Config) -> Result:
     file = _cache_file(job, config)
     if file is not None and (cached := load(file)) is not None:
         return cached
-    result = _compute(job, config)
+    result = _compute(job, config) if planned is None else planned()
     # The file name differs if the data or the code changed during the computation.
     if file is not None and is_complete(result) and file == _cache_file(job, config):
         store(file, result)

@@ -95,6 +95,11 @@ class BaselineProcess:
             return None
         return cls(child, request, problem)
 
+    def has_begun(self, job: BaselineJob) -> bool:
+        """Return whether the child is working on a job, or has delivered it."""
+        with self._changed:
+            return job == self.current_job or job in self._deliveries
+
     def result(self, job: BaselineJob, config: Config) -> Result | None:
         """Return a job's result, after waiting for it if the child is working on that job.
 

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from camac_dra.training.evaluation.baseline_cache import Result
-from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, run_job
+from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, plan_job, run_job
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.progress import begin_stage
+from camac_dra.training.evaluation.spreading import Planned, current_queue
 from camac_dra.training.evaluation.task import Task
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema import Config
@@ -38,21 +40,41 @@ def run_baselines(
     half of it. A job that the ``background`` process is working on is postponed, so that both processes stay
     busy. The heuristics are tuned on the training data.
     """
-    config = task.config
-    jobs = task.baseline_jobs(names)
+    with time_limit(task.config.training.evaluation_time_limit):
+        return plan_baselines(task, names, background)()
+
+
+def plan_baselines(
+    task: Task, names: Sequence[str], background: BaselineProcess | None
+) -> Planned[BaselineResults]:
+    """Plan `run_baselines`, under the active time limit."""
+    planned = {
+        job: (
+            partial(baseline_result, job, task.config, background)
+            if background is not None and (current_queue() is None or background.has_begun(job))
+            else plan_job(job, task.config)
+        )
+        for job in task.baseline_jobs(names)
+    }
+    return partial(_collect, planned, names, background)
+
+
+def _collect(
+    planned: Mapping[BaselineJob, Planned[Result]], names: Sequence[str], background: BaselineProcess | None
+) -> BaselineResults:
+    jobs = list(planned)
     pending = list(jobs)
     done: dict[BaselineJob, Result] = {}
     timed_out: dict[BaselineJob, str] = {}
-    with time_limit(config.training.evaluation_time_limit):
-        while pending:
-            busy = None if background is None else background.current_job
-            job = next((job for job in pending if job != busy), pending[0])
-            pending.remove(job)
-            begin_stage("optimum" if job == OPTIMUM else job.name)
-            try:
-                done[job] = baseline_result(job, config, background)
-            except OutOfTimeError as error:
-                timed_out[job] = str(error)
+    while pending:
+        busy = None if background is None else background.current_job
+        job = next((job for job in pending if job != busy), pending[0])
+        pending.remove(job)
+        begin_stage("optimum" if job == OPTIMUM else job.name)
+        try:
+            done[job] = planned[job]()
+        except OutOfTimeError as error:
+            timed_out[job] = str(error)
     reference = done.get(OPTIMUM) or Reference(None, unknown_because=timed_out.get(OPTIMUM))
     assert isinstance(reference, Reference)
     by_name = {job.name: result for job in jobs if isinstance(result := done.get(job), EvaluationResult)}

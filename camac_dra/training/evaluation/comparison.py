@@ -21,7 +21,9 @@ from camac_dra.training.evaluation.episodes import (
     validation_episodes,
 )
 from camac_dra.training.evaluation.held_out import audit_episodes, training_config
+from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError
@@ -104,9 +106,15 @@ def held_out_measures(
     comparison needs fresh data: the best checkpoint is chosen by its validation score, so that score
     overestimates its performance.
     """
-    task = task_for(config).variant(config.for_validation())
-    metrics, score = task.score(policy, validation_episodes(config), selection_seed(config), champion)
+    metrics, score = _plan_validation(config, policy, champion)()
     return {**metrics, "score": score}
+
+
+def _plan_validation(
+    config: Config, policy: RequestPolicy, champion: Champion | None
+) -> Planned[tuple[dict[str, float], float]]:
+    task = task_for(config).variant(config.for_validation())
+    return task.plan_score(policy, validation_episodes(config), selection_seed(config), champion)
 
 
 def validate(config: Config, policy: JointPolicy, champion: Champion | None = None) -> dict[str, Any]:
@@ -119,12 +127,16 @@ def validate(config: Config, policy: JointPolicy, champion: Champion | None = No
     Sampling usually lowers the score, but some agents need it to break a symmetry. For example, identical
     senders that share one channel all make the same choice, and earn no reward, unless they sample.
     """
-    by_mode = {
-        mode: held_out_measures(
-            config, JointPolicy(policy.actors, policy.team, policy.config, mode), champion
-        )
+    planned = {
+        mode: _plan_validation(config, JointPolicy(policy.actors, policy.team, policy.config, mode), champion)
         for mode in policy.action_modes
     }
+    expect_stages(len(planned))
+    by_mode = {}
+    for mode, result in planned.items():
+        begin_stage(mode)
+        metrics, score = result()
+        by_mode[mode] = {**metrics, "score": score}
     best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
     scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}

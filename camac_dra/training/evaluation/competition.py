@@ -5,9 +5,9 @@ Axes: E episodes, N agents.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
@@ -16,16 +16,13 @@ from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.foreign.base import group_label
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
-from camac_dra.training.evaluation.foreign import (
-    RANDOM,
-    BatchPolicy,
-    RandomPolicy,
-    load_baselines,
-    run_baseline,
-    run_policy,
-)
+from camac_dra.training.evaluation.foreign import load_baselines, run_policy
+from camac_dra.training.evaluation.progress import begin_stage
+from camac_dra.training.evaluation.random_play import RANDOM, RandomPolicy
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
+from camac_dra.training.evaluation.rows import BaselineRow, BatchPolicy, PolicyRow
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.third_party_result import (
     EpisodeReturns,
     ForeignComparison,
@@ -143,26 +140,35 @@ class SideResult:
 
 
 def play_sides(
+    policy: BatchPolicy, opponent: BatchPolicy, problem: EnvironmentConfig, num_episodes: int, seed: int
+) -> list[SideResult]:
+    """Let ``policy`` take each side in turn for ``num_episodes`` episodes, against ``opponent``."""
+    return _plan_match(policy, opponent, problem, num_episodes, seed)()
+
+
+def _plan_match(
     policy: BatchPolicy,
     opponent: BatchPolicy,
     problem: EnvironmentConfig,
     num_episodes: int,
     seed: int,
-    *,
     isolated: bool = True,
-) -> list[SideResult]:
-    """Let ``policy`` take each side in turn for ``num_episodes`` episodes, against ``opponent``.
+) -> Planned[list[SideResult]]:
+    row = partial(PolicyRow, ForeignFactory.of(problem), num_episodes, seed, isolated=isolated)
+    return _plan_sides(problem, lambda agents: row(Match(policy.name, policy, opponent, agents)))
 
-    See `run_policy` for ``isolated``.
-    """
-    factory = ForeignFactory.of(problem)
-    results = []
-    for side, agents in find_sides(problem).items():
-        episodes = run_policy(
-            Match(side, policy, opponent, agents), factory, num_episodes, seed, isolated=isolated
-        )
-        results.append(SideResult.of(side, agents, episodes))
-    return results
+
+def _plan_sides(
+    problem: EnvironmentConfig, row: Callable[[np.ndarray], PolicyRow | BaselineRow]
+) -> Planned[list[SideResult]]:
+    """Plan the ``row`` of each side's agents (N,)."""
+    planned = [(side, agents, row(agents).plan()) for side, agents in find_sides(problem).items()]
+    return lambda: [SideResult.of(side, agents, episodes()) for side, agents, episodes in planned]
+
+
+def _plan_self_play(problem: EnvironmentConfig, row: PolicyRow) -> Planned[list[SideResult]]:
+    planned = cache(row.plan())
+    return lambda: [SideResult.of(side, agents, planned()) for side, agents in find_sides(problem).items()]
 
 
 @dataclass(frozen=True)
@@ -176,7 +182,20 @@ class Champion:
 def competitive_metrics(
     policy: JointPolicy, champion: Champion | None, problem: EnvironmentConfig, num_episodes: int, seed: int
 ) -> dict[str, float]:
-    """Return each side's return against random play and against the champion, and the resulting ``score``.
+    """Return the result of `plan_competitive_metrics`."""
+    return plan_competitive_metrics(policy, champion, problem, num_episodes, seed, isolated=False)()
+
+
+def plan_competitive_metrics(
+    policy: JointPolicy,
+    champion: Champion | None,
+    problem: EnvironmentConfig,
+    num_episodes: int,
+    seed: int,
+    *,
+    isolated: bool,
+) -> Planned[dict[str, float]]:
+    """Plan each side's return against random play and against the champion, and the resulting ``score``.
 
     The margin over the champion is how much more a side earns against the champion than the champion does in
     its place, averaged over the sides. Margins add up to the ``lead``, so that scores stay comparable while
@@ -186,17 +205,24 @@ def competitive_metrics(
     In the games against the champion, both policies sample their actions if they can. Their most likely
     actions would repeat one game, unless the environment itself is random.
     """
-    play = partial(play_sides, problem=problem, num_episodes=num_episodes, seed=seed, isolated=False)
-    metrics = side_metrics(play(policy, RandomPolicy()))
-    lead = 0.0
+    plan = partial(_plan_match, problem=problem, num_episodes=num_episodes, seed=seed, isolated=isolated)
+    planned = [plan(policy, RandomPolicy())]
     if champion is not None:
         best = _sampling(champion.policy)
-        against_best = _means(play(_sampling(policy), best))
-        metrics |= {f"against_best/{side}": value for side, value in against_best.items()}
-        self_play = run_policy(best, ForeignFactory.of(problem), num_episodes, seed, isolated=False)
-        own = _means([SideResult.of(side, agents, self_play) for side, agents in find_sides(problem).items()])
-        lead = champion.lead + float(np.mean([against_best[side] - own[side] for side in own]))
-    return {**metrics, "lead": lead, "score": lead + metrics["against_random"]}
+        self_play = PolicyRow(ForeignFactory.of(problem), num_episodes, seed, best, isolated)
+        planned += [plan(_sampling(policy), best), _plan_self_play(problem, self_play)]
+
+    def result() -> dict[str, float]:
+        against_random, *others = (results() for results in planned)
+        metrics = side_metrics(against_random)
+        lead = 0.0
+        if champion is not None:
+            against_best, own = map(_means, others)
+            metrics |= {f"against_best/{side}": value for side, value in against_best.items()}
+            lead = champion.lead + float(np.mean([against_best[side] - own[side] for side in own]))
+        return {**metrics, "lead": lead, "score": lead + metrics["against_random"]}
+
+    return result
 
 
 def comparable_score(evaluation: Mapping[str, Any]) -> float:
@@ -307,12 +333,16 @@ def compare_sides(
     seed = comparison.seed
     # A copy, because a recording policy would also record its unplayed moves for the other sides.
     plain = JointPolicy(policy.actors, policy.team, policy.config, policy.action_mode)
-    against_random = {
-        policy.name: play_sides(plain, RandomPolicy(), problem, episodes, seed),
-        **baselines_against_random(problem, episodes, seed),
+    planned = {
+        policy.name: _plan_match(plain, RandomPolicy(), problem, episodes, seed),
+        **_plan_baselines(problem, episodes, seed),
     }
     if (untrained := with_starting_weights(policy)) is not None:
-        against_random[UNTRAINED] = play_sides(untrained, RandomPolicy(), problem, episodes, seed)
+        planned[UNTRAINED] = _plan_match(untrained, RandomPolicy(), problem, episodes, seed)
+    against_random = {}
+    for name, results in planned.items():
+        begin_stage(f"{name} against random play")
+        against_random[name] = results()
     return CompetitiveComparison(**vars(comparison), against_random=against_random)
 
 
@@ -320,16 +350,17 @@ def baselines_against_random(
     problem: EnvironmentConfig, num_episodes: int, seed: int
 ) -> dict[str, list[SideResult]]:
     """Return each side's results against random play, for random play itself and for each baseline."""
-    factory = ForeignFactory.of(problem)
-    sides = find_sides(problem)
-    random_play = run_policy(RandomPolicy(), factory, num_episodes, seed)
-    results = {RANDOM: [SideResult.of(side, agents, random_play) for side, agents in sides.items()]}
+    return {name: results() for name, results in _plan_baselines(problem, num_episodes, seed).items()}
+
+
+def _plan_baselines(
+    problem: EnvironmentConfig, num_episodes: int, seed: int
+) -> dict[str, Planned[list[SideResult]]]:
+    episodes = ForeignFactory.of(problem), num_episodes, seed
+    planned = {RANDOM: _plan_self_play(problem, PolicyRow(*episodes, RandomPolicy()))}
     for name, baseline in load_baselines(problem).items():
-        results[name] = []
-        for side, agents in sides.items():
-            episodes = run_baseline(name, baseline, factory, num_episodes, seed, side=agents)
-            results[name].append(SideResult.of(side, agents, episodes))
-    return results
+        planned[name] = _plan_sides(problem, partial(BaselineRow, *episodes, name, baseline))
+    return planned
 
 
 def side_metrics(results: list[SideResult]) -> dict[str, float]:

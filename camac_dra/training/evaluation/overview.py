@@ -17,6 +17,7 @@ from camac_dra.training.evaluation.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.competition import Champion
 from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.verdict import Verdict
@@ -66,17 +67,20 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     return PREVIEWS * after // total > PREVIEWS * before // total
 
 
-def preview(config: Config, policy: RequestPolicy, champion: Champion | None = None) -> dict[str, float]:
-    """Evaluate a policy, and return its metrics for the TensorBoard overview charts.
-
-    Return an empty dict if the time limit expires before the evaluation finishes.
-    """
+def plan_preview(
+    config: Config, policy: RequestPolicy, champion: Champion | None
+) -> Planned[dict[str, float]]:
+    """Plan a policy's metrics for the TensorBoard overview charts; none if the time limit expires first."""
     task = task_for(config).variant(config.for_validation())
-    episodes = task.curve_budget.episodes(config)
-    with suppress(OutOfTimeError):
-        metrics, score = task.score(policy, episodes, selection_seed(config), champion)
-        return overview_scalars({**metrics, "score": score})
-    return {}
+    planned = task.plan_score(policy, task.curve_budget.episodes(config), selection_seed(config), champion)
+
+    def result() -> dict[str, float]:
+        with suppress(OutOfTimeError):
+            metrics, score = planned()
+            return overview_scalars({**metrics, "score": score})
+        return {}
+
+    return result
 
 
 def write_verdicts(verdicts: Sequence[Verdict], folder: Path) -> None:

@@ -1,12 +1,12 @@
-"""Shows how far a comparison has come. It has one stage per policy or baseline, and all count equally.
+"""Shows how far an evaluation has come. It has one stage per policy or baseline, and all count equally.
 
-A command opens `comparison_progress`. Outside that block, the other functions do nothing.
+Outside a block of `comparison_progress` or `tracked`, the other functions do nothing.
 """
 
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
@@ -20,26 +20,26 @@ _REFRESH_SECONDS = 0.5
 
 
 class _Tracker:
-    """The state of one comparison. A thread shows it, also while a solver or another process works."""
+    """The state of one evaluation. A thread shows it, also while a solver or another process works."""
 
-    def __init__(self, display: Display) -> None:
-        self.expected = 1  # stages
+    def __init__(self, show: Callable[[float, str], None]) -> None:
+        self.expected = 0  # stages
         self.begun = 0  # stages
         self.name = ""  # of the current stage
-        self.share = 0.0  # of the whole comparison
-        self._display = display
+        self.share = 0.0  # of the whole evaluation
+        self._show = show
         self._lock = threading.Lock()
         self._stopped = threading.Event()
         self._thread = threading.Thread(target=self._refresh, name="progress", daemon=True)
         self._thread.start()
 
     def advance(self, stage_share: float) -> None:
-        share = (self.begun - 1 + stage_share) / self.expected
+        share = (self.begun - 1 + stage_share) / max(1, self.expected)
         self.share = min(max(self.share, share), _MAX_UNFINISHED)
 
     def show(self) -> None:
         with self._lock:
-            self._display.update(round(self.share * _TOTAL), None, None, self.name)
+            self._show(self.share, self.name)
 
     def stop(self) -> None:
         self._stopped.set()
@@ -57,22 +57,40 @@ _tracker: ContextVar[_Tracker | None] = ContextVar("comparison", default=None)
 def comparison_progress(display: Display, title: str) -> Iterator[None]:
     """Show ``title``, and then the progress of the comparison that runs in the block."""
     display.begin(title, 0, _TOTAL)
-    tracker = _Tracker(display)
-    token = _tracker.set(tracker)
     try:
-        yield
-        tracker.stop()
+        with tracked(lambda share, name: display.update(round(share * _TOTAL), None, None, name)):
+            yield
         display.update(_TOTAL, None, None, "")
     finally:
-        _tracker.reset(token)
-        tracker.stop()
         display.end()
 
 
+@contextmanager
+def tracked(show: Callable[[float, str], None]) -> Iterator[None]:
+    """Call ``show`` regularly with the finished share of the block's evaluation, and the current stage."""
+    tracker = _Tracker(show)
+    token = _tracker.set(tracker)
+    try:
+        yield
+    finally:
+        _tracker.reset(token)
+        tracker.stop()
+
+
+@contextmanager
+def unreported() -> Iterator[None]:
+    """Ignore the progress that the block reports."""
+    token = _tracker.set(None)
+    try:
+        yield
+    finally:
+        _tracker.reset(token)
+
+
 def expect_stages(count: int) -> None:
-    """Announce the number of stages."""
+    """Announce ``count`` further stages."""
     if (tracker := _tracker.get()) is not None:
-        tracker.expected = count
+        tracker.expected += count
 
 
 def begin_stage(name: str) -> None:

@@ -14,6 +14,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign import ThirdPartyEnvironment, draw_seed
 from camac_dra.environment.foreign.spaces import action_bounds, possible_actions
+from camac_dra.training.evaluation.episodes import batch_seed
 
 RANDOM = "random"
 _RANDOM_STREAM = 1  # decouples random actions from an environment with the same seed
@@ -54,7 +55,12 @@ class RandomActions:
     """A `Baseline` in which every agent samples from its own action space."""
 
     def __init__(self, seed: int) -> None:
-        self._seeds = np.random.default_rng(seed)
+        self._seed = seed
+        self.begin(0)
+
+    def begin(self, episode: int) -> None:
+        """Seed the actions of an episode, so that they do not depend on the episodes before it."""
+        self._seeds = np.random.default_rng(batch_seed(self._seed, episode))
         self._spaces: dict[Hashable, Any] = {}
         self._copied: dict[int, Any] = {}  # agents that share a space share its copy
 

@@ -20,6 +20,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.random_play import RandomPolicy
+from camac_dra.training.evaluation.spreading import is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.training.persistence.run_directory import METRICS, find_run_directory
 from camac_dra.training.rollout.sampling import runner_seeds
@@ -84,7 +85,7 @@ def warn_of_repeats(config: Config, *, allows_one_start: bool = False) -> None:
                 f"environment.factory: the parallel instances of {problem.factory} all train on the same "
                 f"episodes, whatever their seeds. {_SEED_REMEDY}, unless it has no others"
             )
-        if num_episodes > 1 and repeats(validation):
+        if num_episodes > 1 and repeats(validation) and _repeats_in_isolation(config):
             warn_once(
                 f"environment.factory: the {num_episodes} validation episodes are all the same episode, "
                 f"which alone chooses the best checkpoint. {_SEED_REMEDY}"
@@ -98,6 +99,12 @@ def warn_of_repeats(config: Config, *, allows_one_start: bool = False) -> None:
                     f"environment.validation_options: at least {audit.num_trained_on} of the validation "
                     "episodes are training episodes too. Select other data"
                 )
+
+
+def _repeats_in_isolation(config: Config) -> bool:
+    """Return False if validation's episodes differ only because workers need them isolated."""
+    factory = _factory(config.environment.for_validation())
+    return not is_spread(config.training.num_workers) or bool(_shared_starts(factory, 1, isolated=True))
 
 
 @preserved_global_generators()

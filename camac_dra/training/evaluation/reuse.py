@@ -1,10 +1,11 @@
-"""Reuse of a simulator's instances between validations, and between the rows of a comparison."""
+"""Replays that show whether a simulator's instances can be reused, or can run beside those of training."""
 
 from __future__ import annotations
 
 import operator
+import time
 import zlib
-from collections.abc import Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
@@ -19,7 +20,11 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.training.evaluation.random_play import RandomPolicy
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.time_limit import check_time_left
+
+GLANCE_SECONDS = 0.3  # of random play, from which the duration of an episode is extrapolated
 
 
 @dataclass(frozen=True)
@@ -28,6 +33,7 @@ class _Recording:
 
     actions: list[np.ndarray]  # (1, N, ...) for each step
     checksums: list[int]  # of the start and of each step
+    is_whole: bool = True
 
 
 @dataclass
@@ -96,27 +102,101 @@ def evaluation_environment(
 @preserved_global_generators()
 def is_repeatable(factory: ForeignFactory, seed: int) -> bool:
     """Return whether an episode of random play beside another one can be replayed on its own."""
-    create = partial(replace(factory, metrics={}), seed=seed, autoreset=False, isolated=True)
-    recording = _record(create(2))
-    return _replays(create(1), recording)
+    recording = _record(_isolated(factory, 2, seed))
+    return _replays(_isolated(factory, 1, seed), recording)
 
 
-def _record(env: ThirdPartyEnvironment) -> _Recording:
+@dataclass(frozen=True)
+class Glance:
+    """The beginning of an episode of random play in a new instance, with its timing.
+
+    Attributes:
+        episode_seconds: the duration of a whole episode, with its instance's construction; 0 after an error.
+        start_seconds: the part of it before the first step.
+    """
+
+    episode_seconds: float = 0.0
+    start_seconds: float = 0.0
+    recording: _Recording | None = None
+
+
+_glances: dict[Hashable, Glance] = {}  # by factory
+_independent: dict[Hashable, bool] = {}
+
+
+@preserved_global_generators()
+def glance_at(factory: ForeignFactory) -> Glance:
+    """Play for `GLANCE_SECONDS`, once per process. An unfinished episode counts at its full length."""
+    if factory.key not in _glances:
+        try:
+            env = _isolated(factory, 1, 0)
+            times: list[float] = []  # before the reset, and before each step
+
+            def goes_on() -> bool:
+                times.append(time.perf_counter())
+                return times[-1] - times[1] < GLANCE_SECONDS
+
+            times.append(time.perf_counter())
+            recording = _record(env, goes_on)
+        except ConfigurationError:  # the evaluation reports it
+            return Glance()
+        steps = len(times) - 2
+        length = len(recording.actions) if recording.is_whole else factory.max_episode_length or steps
+        start = times[1] - times[0]
+        _glances[factory.key] = Glance(
+            start + length * (times[-1] - times[1]) / max(1, steps), start, recording
+        )
+    return _glances[factory.key]
+
+
+@preserved_global_generators()
+def are_independent(factory: ForeignFactory) -> bool:
+    """Return whether an instance repeats the `glance_at` after another has come and gone. Warn if not."""
+    if factory.process_timeout is None and factory.key not in _independent:
+        recording = glance_at(factory).recording
+        assert recording is not None
+
+        def disturb() -> None:
+            _record(_isolated(factory, 1, 1), iter([True, False]).__next__)  # one step
+
+        _independent[factory.key] = False
+        with suppress(ConfigurationError):
+            _independent[factory.key] = _replays(_isolated(factory, 1, 0), recording, disturb)
+        if not _independent[factory.key]:
+            warn_once(
+                f"environment.factory: {factory.path} does not repeat an episode beside a second instance, "
+                "so the main process evaluates it alone. To use the workers, set environment.own_process"
+            )
+    return _independent.get(factory.key, True)
+
+
+def _isolated(factory: ForeignFactory, num_envs: int, seed: int) -> ThirdPartyEnvironment:
+    return replace(factory, metrics={})(num_envs, seed, autoreset=False, isolated=True)
+
+
+def _record(env: ThirdPartyEnvironment, goes_on: Callable[[], bool] = lambda: True) -> _Recording:
     policy = RandomPolicy()
     with closing(env):
         recording = _Recording([], [zlib.crc32(env.reset()[0].tobytes())])
-        while env.present[0].any():
+        while goes_on() and env.present[0].any():
+            check_time_left()
             actions = policy.actions_in(env)
             recording.actions.append(actions[:1])
             recording.checksums.append(_checksum(env.step(actions)))
-    return recording
+        return replace(recording, is_whole=not env.present[0].any())
 
 
-def _replays(env: ThirdPartyEnvironment, recording: _Recording) -> bool:
+def _replays(
+    env: ThirdPartyEnvironment, recording: _Recording, after_reset: Callable[[], None] = lambda: None
+) -> bool:
+    def step(actions: np.ndarray) -> int:
+        check_time_left()
+        return _checksum(env.step(actions))
+
     with closing(env):
         start = zlib.crc32(env.reset()[0].tobytes())
-        steps = (_checksum(env.step(actions)) for actions in recording.actions)
-        return all(map(operator.eq, chain([start], steps), recording.checksums))
+        after_reset()
+        return all(map(operator.eq, chain([start], map(step, recording.actions)), recording.checksums))
 
 
 def _checksum(result: StepResult) -> int:

@@ -5,10 +5,12 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -65,9 +67,15 @@ class Task(ABC):
     ) -> tuple[dict[str, float], float]:
         """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
 
-        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. See `run_policy` for
+        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. See `PolicyRow` for
         ``isolated``.
         """
+
+    def plan_score(
+        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
+    ) -> Planned[tuple[dict[str, float], float]]:
+        """Plan `score`, so that workers can play its episodes together with those of other policies."""
+        return partial(self.score, policy, num_episodes, seed, champion)
 
     def num_matchups(self) -> int:
         """Return how many times `score` plays its episodes, at most."""

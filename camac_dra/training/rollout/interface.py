@@ -39,6 +39,10 @@ class Rollout(ABC):
     def send_weights(self, counters: Counters) -> None:
         """Make the env runners sample with the learner's weights."""
 
+    def workers(self) -> list[Any]:
+        """Return the Ray actors of the workers that are up."""
+        return []
+
     def get_sampling_state(self) -> dict[str, Any] | None:
         """Return the env runners' state, without weights, or None if the rollout is not ``resumable``."""
         return None

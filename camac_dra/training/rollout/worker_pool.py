@@ -57,6 +57,10 @@ class WorkerPool:
         """Handle the overdue call of a worker that is back or replaced, waiting at most ``seconds``."""
         raise NotImplementedError
 
+    def workers(self) -> list[Any]:
+        """Return the actors that are neither starting nor down."""
+        return [self.actors[index] for index in self._available()]
+
     def _available(self) -> list[int]:
         """Return the indices of the workers that are neither starting nor down."""
         for index, reason in self._check_pings().items():

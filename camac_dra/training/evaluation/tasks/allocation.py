@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
@@ -12,11 +14,12 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, run_baselines
+from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, plan_baselines
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
+from camac_dra.training.evaluation.spreading import Planned, dispatch, offload
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
@@ -29,6 +32,8 @@ from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation_result import Comparison
     from camac_dra.training.evaluation.competition import Champion
+
+T = TypeVar("T")
 
 
 class AllocationTask(Task):
@@ -63,6 +68,12 @@ class AllocationTask(Task):
         """Score a policy by the metric that training maximises."""
         result = evaluate(policy, self.config, num_episodes, seed)
         return result.means(), self._score_of(result)
+
+    def plan_score(
+        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
+    ) -> Planned[tuple[dict[str, float], float]]:
+        """Plan `score` as one job, since the episodes run as one batch."""
+        return _plan(policy, partial(self.score, policy, num_episodes, seed))
 
     def _score_of(self, result: EvaluationResult) -> float:
         environment = self.config.environment
@@ -99,23 +110,28 @@ class AllocationTask(Task):
         has_untrained = has_starting_weights(policy)
         expect_stages(1 + (learning is not None) + has_untrained + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
-        results = [evaluate_held_out(policy, self.config)]
+        trained = _plan(policy, partial(evaluate_held_out, policy, self.config))
+        untrained = self._plan_untrained(policy) if has_untrained else []
+        results = [trained()]
         left_out = {}
         with time_limit(seconds):
+            planned = plan_baselines(self, heuristics, background)
             if learning is not None:
                 begin_stage(LEARNING)
+                dispatch()
                 try:
                     results.append(replace(self._evaluate_within(seconds / 2, learning), name=LEARNING))
                 except OutOfTimeError as error:
                     left_out[LEARNING] = str(error)
-            baselines = run_baselines(self, heuristics, background)
+            baselines = planned()
         num_variants = len(results)
         results += [result for result in baselines.results if result.name != policy.name]
         if has_untrained:
             begin_stage(UNTRAINED)
             # Programs may read the rows by position, and expect this one early only for pretrained agents.
             index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
-            results.insert(index, self._evaluate_untrained(policy))
+            best = max((result() for result in untrained), key=lambda result: result.efficiency.mean())
+            results.insert(index, replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION))
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -139,16 +155,16 @@ class AllocationTask(Task):
             check_time_left()
             return evaluate_held_out(policy, self.config)
 
-    def _evaluate_untrained(self, policy: RequestPolicy) -> EvaluationResult:
-        """Evaluate the agents with their starting weights, in the better of their action modes."""
+    def _plan_untrained(self, policy: RequestPolicy) -> list[Planned[EvaluationResult]]:
+        """Plan the evaluation of the agents with their starting weights, in each of their action modes."""
         untrained = with_starting_weights(policy)
         assert untrained is not None
-        results = []
+        planned = []
         for mode in untrained.action_modes:
-            untrained.action_mode = mode
-            results.append(evaluate_held_out(untrained, self.config))
-        best = max(results, key=lambda result: result.efficiency.mean())
-        return replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION)
+            agents = copy.copy(untrained)
+            agents.action_mode = mode
+            planned.append(_plan(agents, partial(evaluate_held_out, agents, self.config)))
+        return planned
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
@@ -187,3 +203,10 @@ class AllocationTask(Task):
         result = baseline_result(BaselineJob(name, validation=True), self.config, background)
         assert isinstance(result, EvaluationResult)
         return {**result.means(), "score": self._score_of(result)}
+
+
+def _plan(policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
+    """Offload the ``job`` of plain trained agents. Other policies may record or learn, so they stay here."""
+    from camac_dra.models.acting import JointPolicy
+
+    return offload(job) if type(policy) is JointPolicy else job

@@ -6,12 +6,15 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Self
 
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
+from camac_dra.training.evaluation.progress import expect_stages
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, with_metric_score
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
+    from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion, CompetitiveComparison
     from camac_dra.utils.schema import Config
@@ -45,24 +48,17 @@ class CompetitiveTask(ThirdPartyTask):
             "dqn with individual rewards, or set environment.competitive to false"
         )
 
-    def score(
-        self,
-        policy: RequestPolicy,
-        num_episodes: int,
-        seed: int,
-        champion: Champion | None = None,
-        *,
-        isolated: bool = False,
-    ) -> tuple[dict[str, float], float]:
-        """Score a policy by its `competitive_metrics`, or by the ``score_metric`` against random play."""
-        from camac_dra.training.evaluation.competition import competitive_metrics
+    def _plan_metrics(
+        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
+    ) -> Planned[dict[str, float]]:
+        """Add the `plan_competitive_metrics`, whose games against random play give the ``score_metric``."""
+        from camac_dra.training.evaluation.competition import plan_competitive_metrics
 
-        trained = self._trained(policy)
-        metrics = self._play(trained, num_episodes, seed, isolated=isolated).means()
-        metrics |= competitive_metrics(trained, champion, self.config.environment, num_episodes, seed)
-        score = metrics.pop("score")
-        metrics = with_metric_score(metrics, self.config.environment)
-        return metrics, metrics.get(METRIC_SCORE, score)
+        self_play = super()._plan_metrics(policy, num_episodes, seed, champion, isolated)
+        matches = plan_competitive_metrics(
+            policy, champion, self.config.environment, num_episodes, seed, isolated=self._isolates_validation
+        )
+        return lambda: self_play() | matches()
 
     def num_matchups(self) -> int:
         """Count the self-play of the policy and of the champion, and each side against both opponents."""
@@ -87,6 +83,7 @@ class CompetitiveTask(ThirdPartyTask):
         """Compare a trained policy with the baselines, by each side's results against random play."""
         from camac_dra.training.evaluation.competition import compare_sides
 
+        expect_stages(3 + len(self._tested.baselines))  # against random play
         self_play = super().compare(policy, heuristics, run, learning, background)
         return compare_sides(self._trained(policy), self_play, self._tested)
 

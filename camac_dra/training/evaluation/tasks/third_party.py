@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
+from camac_dra.training.evaluation.spreading import Planned, is_spread
 from camac_dra.training.evaluation.task import Task
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.validation import warn_once
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from camac_dra.models.acting import JointPolicy
     from camac_dra.training.evaluation.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.competition import Champion
-    from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
+    from camac_dra.training.evaluation.third_party_result import ForeignComparison
 
 
 class ThirdPartyTask(Task):
@@ -86,9 +87,32 @@ class ThirdPartyTask(Task):
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
         """Score a policy by ``environment.score_metric``, or else by its mean return per agent."""
-        episodes = self._play(self._trained(policy), num_episodes, seed, isolated=isolated)
-        metrics = with_metric_score(episodes.means(), self.config.environment)
-        return metrics, metrics.get(METRIC_SCORE, metrics["return_per_agent"])
+        return self.plan_score(policy, num_episodes, seed, champion, isolated=isolated)()
+
+    def plan_score(
+        self,
+        policy: RequestPolicy,
+        num_episodes: int,
+        seed: int,
+        champion: Champion | None = None,
+        *,
+        isolated: bool = False,
+    ) -> Planned[tuple[dict[str, float], float]]:
+        """Plan `score`."""
+        planned = self._plan_metrics(self._trained(policy), num_episodes, seed, champion, isolated)
+
+        def result() -> tuple[dict[str, float], float]:
+            metrics = planned()
+            score = metrics.pop("score", metrics["return_per_agent"])
+            metrics = with_metric_score(metrics, self.config.environment)
+            return metrics, metrics.get(METRIC_SCORE, score)
+
+        return result
+
+    @property
+    def _isolates_validation(self) -> bool:
+        """Whether validation's episodes may be played in any process, and so must not depend on it."""
+        return is_spread(self.config.training.num_workers)
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Show the validation's ``environment.score_metric`` under its own name and sign."""
@@ -116,14 +140,14 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.foreign import compare_foreign
 
         training = self.config.training
-        comparison = compare_foreign(
+        return compare_foreign(
             self._trained(policy),
             self._tested,
             training.evaluation_episodes,
             training.evaluation_seed,
             with_starting_weights(policy),
+            partial(self._audit, training_config(policy) or self.config, run),
         )
-        return replace(comparison, audit=self._audit(training_config(policy) or self.config, run))
 
     def audit(self) -> DataAudit:
         """Play the beginnings of the test and training episodes, to find repeats."""
@@ -164,12 +188,18 @@ class ThirdPartyTask(Task):
         """The environment of the test episodes."""
         return self.variant(self.config.held_out()).config.environment
 
-    def _play(self, policy: JointPolicy, num_episodes: int, seed: int, *, isolated: bool) -> EpisodeReturns:
+    def _plan_metrics(
+        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
+    ) -> Planned[dict[str, float]]:
+        """Plan the mean metrics of a policy, with a ``score`` unless that is its return."""
         from camac_dra.environment.foreign import ForeignFactory
-        from camac_dra.training.evaluation.foreign import run_policy
+        from camac_dra.training.evaluation.rows import PolicyRow
 
         factory = ForeignFactory.of(self.config.environment)
-        return run_policy(policy, factory, num_episodes, seed, isolated=isolated)
+        episodes = PolicyRow(
+            factory, num_episodes, seed, policy, isolated or self._isolates_validation
+        ).plan()
+        return lambda: episodes().means()
 
     @staticmethod
     def _trained(policy: RequestPolicy) -> JointPolicy:

@@ -1,0 +1,175 @@
+"""Hands evaluation jobs to Ray actors as they become free, and runs again those that are lost."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+
+import cloudpickle
+import ray
+from ray.exceptions import RayError
+
+from camac_dra.training.evaluation.job_runner import Outcome, end_spare_processes, run_in_worker
+from camac_dra.training.evaluation.progress import advance_stage, unreported
+from camac_dra.training.global_generators import preserved_global_generators
+from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.time_limit import check_time_left, seconds_left, time_limit
+
+POLL_SECONDS = 0.5
+PATIENCE_SECONDS = 30.0  # for a job, on top of `PATIENCE_FACTOR` times its expected or the longest duration
+PATIENCE_FACTOR = 5.0
+CLOSE_SECONDS = 2.0
+
+T = TypeVar("T")
+
+logger = logging.getLogger(__name__)
+
+
+@dataclass(eq=False)
+class _Job:
+    function: bytes  # pickled
+    arguments: tuple[Any, ...]
+    seconds: float  # expected
+    deadline: float  # of the time limit under which it was planned, on the `time.monotonic` clock
+    outcome: Outcome | None = None
+
+
+@dataclass
+class _Call:
+    job: _Job
+    actor: Any
+    started: float
+    is_abandoned: bool = False  # overdue or cancelled
+
+
+class JobQueue:
+    """Jobs for the actors that ``actors()`` returns, one at a time each; see `spreading`.
+
+    Attributes:
+        waiting: the jobs that no actor works on, in order.
+    """
+
+    def __init__(self, num_workers: int, actors: Callable[[], Sequence[Any]], min_seconds: float) -> None:
+        self.num_workers = num_workers
+        self.min_seconds = min_seconds
+        self.waiting: list[_Job] = []
+        self._actors = actors
+        self._calls: dict[ray.ObjectRef, _Call] = {}
+        self._used: set[Any] = set()  # actors that have had a job
+        self._lost: set[Any] = set()  # actors whose call has failed in the current evaluation
+        self._slowest = 0.0  # longest job so far, in seconds
+
+    def submit(
+        self, function: Callable[..., T], arguments: Sequence[tuple[Any, ...]], seconds: float
+    ) -> Callable[[], list[T]]:
+        """Queue a call of about ``seconds`` for each tuple of ``arguments``, under the active time limit.
+
+        Returns a function that waits for their results, while it keeps the actors busy with later jobs.
+        """
+        if not self.waiting and all(call.is_abandoned for call in self._calls.values()):
+            self._lost.clear()  # RLlib restarts an actor under the same handle
+        pickled = cloudpickle.dumps(function)
+        jobs = [_Job(pickled, each, seconds, time.monotonic() + seconds_left()) for each in arguments]
+        self.waiting += jobs
+        return partial(self._results, function, jobs)
+
+    def dispatch(self) -> None:
+        """Give each free actor the next job."""
+        if not self.waiting:
+            return
+        unavailable = self._lost | {call.actor for call in self._calls.values()}
+        for actor in self._actors():
+            if self.waiting and actor not in unavailable:
+                job = self.waiting.pop(0)
+                now = time.monotonic()
+                ref = actor.__ray_call__.remote(
+                    run_in_worker, job.function, job.arguments, job.deadline - now
+                )
+                self._calls[ref] = _Call(job, actor, now)
+                self._used.add(actor)
+        self.min_seconds = 0.0
+
+    def close(self) -> None:
+        """Cancel the unfinished jobs, and end the simulators' processes that the actors have kept."""
+        self._cancel([call.job for call in self._calls.values()])
+        if ended := [actor.__ray_call__.remote(end_spare_processes) for actor in self._used - self._lost]:
+            ray.wait(ended, num_returns=len(ended), timeout=CLOSE_SECONDS)
+
+    def _results(self, function: Callable[..., T], jobs: list[_Job]) -> list[T]:
+        results: dict[_Job, T] = {}
+        try:
+            while True:
+                self._collect(0.0)
+                if not (pending := [job for job in jobs if job not in results]):
+                    return [results[job] for job in jobs]
+                advance_stage(len(results) / len(jobs))
+                if self._calls or self.waiting != pending[:1]:  # a job on its own gains nothing elsewhere
+                    self.dispatch()
+                is_served = any(not call.is_abandoned for call in self._calls.values())
+                job = next((job for job in pending if job.outcome), None if is_served else pending[0])
+                if job is None:
+                    check_time_left()
+                    self._collect(POLL_SECONDS)
+                else:
+                    self._cancel([job])
+                    results[job] = _result_of(job, function)
+        finally:
+            self._cancel(jobs)
+
+    def _collect(self, seconds: float) -> None:
+        """Wait up to ``seconds`` for an answer, and queue the jobs of lost and silent actors again."""
+        if not self._calls:
+            return
+        ray.wait(list(self._calls), timeout=seconds)
+        ready, _ = ray.wait(list(self._calls), num_returns=len(self._calls), timeout=0)
+        for ref in ready:
+            call = self._calls.pop(ref)
+            try:
+                outcome: Outcome = ray.get(ref, timeout=PATIENCE_SECONDS)
+            except RayError as error:
+                if not call.is_abandoned:
+                    self._lost.add(call.actor)
+                    self._requeue(call, in_short(error))
+            else:
+                self._slowest = max(self._slowest, outcome.seconds)
+                call.job.outcome = call.job.outcome or outcome
+        for call in self._calls.values():
+            waited = time.monotonic() - call.started
+            if waited > PATIENCE_SECONDS + PATIENCE_FACTOR * max(call.job.seconds, self._slowest):
+                self._requeue(call, f"no answer in {waited:.0f} s")
+        self.waiting = [job for job in self.waiting if job.outcome is None]
+
+    def _requeue(self, call: _Call, reason: str) -> None:
+        if not call.is_abandoned:
+            call.is_abandoned = True
+            self.waiting.insert(0, call.job)
+            logger.warning("A worker's evaluation episodes are played again elsewhere: %s", reason)
+
+    def _cancel(self, jobs: Sequence[_Job]) -> None:
+        self.waiting = [job for job in self.waiting if job not in jobs]
+        for ref, call in self._calls.items():
+            if call.job in jobs:
+                call.is_abandoned = True
+                ray.cancel(ref)  # `run_in_worker` then stops within a step
+
+
+def _result_of(job: _Job, function: Callable[..., T]) -> T:
+    """Return a worker's result, or run the job in this process if there is none."""
+    outcome = job.outcome
+    if outcome is not None and outcome.failure is None:
+        for message in outcome.warnings:
+            warn_once(message)
+        if isinstance(outcome.result, OutOfTimeError):
+            raise outcome.result
+        return outcome.result
+    with time_limit(job.deadline - time.monotonic()), preserved_global_generators(), unreported():
+        result = function(*job.arguments)
+    if outcome is not None:
+        warn_once(f"Episodes that failed in a worker are played in the main process: {outcome.failure}")
+    return result

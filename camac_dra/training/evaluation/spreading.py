@@ -1,0 +1,105 @@
+"""Spreads the jobs of evaluations over Ray actors, with the results of one process.
+
+An evaluation first plans all its rows, which queues their expensive jobs, and then asks for the results. The
+main process runs each job that fails in a worker, so errors are those of one process too. Outside a
+`spreading` block, every job runs in the main process, and Ray is not imported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+
+import cloudpickle
+
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.time_limit import seconds_left, time_limit
+
+if TYPE_CHECKING:
+    from camac_dra.training.evaluation.job_queue import JobQueue
+
+T = TypeVar("T")
+Planned: TypeAlias = Callable[[], T]
+"""Returns a result, after computing it or waiting for it. Call it once."""
+
+CHEAP_SECONDS = 2.0  # a row that takes less stays in the main process
+UNMEASURED_SECONDS = 20.0  # the expected duration of a job that `offload` has cut short
+
+_queue: ContextVar[JobQueue | None] = ContextVar("evaluation_jobs", default=None)
+
+
+def is_spread(num_workers: int) -> bool:
+    """Return whether evaluation uses that many workers. One alone would be no faster."""
+    return num_workers > 1
+
+
+@contextmanager
+def spreading(
+    num_workers: int, actors: Callable[[], Sequence[Any]], min_seconds: float = 0.0
+) -> Iterator[None]:
+    """Let the evaluations in this block use workers. Unfinished jobs are cancelled at its end.
+
+    Args:
+        num_workers: their intended number.
+        actors: returns the handles of those that are up now, which may be of any class.
+        min_seconds: rows that take less do not repay the first call of ``actors``.
+    """
+    if not is_spread(num_workers):
+        yield
+        return
+    from camac_dra.training.evaluation.job_queue import JobQueue  # loads Ray
+
+    with closing(JobQueue(num_workers, actors, min_seconds)) as queue:
+        token = _queue.set(queue)
+        try:
+            yield
+        finally:
+            _queue.reset(token)
+
+
+def current_queue() -> JobQueue | None:
+    """Return the queue of the enclosing `spreading` block, if it has workers."""
+    return _queue.get()
+
+
+def dispatch() -> None:
+    """Start the planned jobs, before the main process turns to work of its own."""
+    if (queue := current_queue()) is not None:
+        queue.dispatch()
+
+
+def leaves_workers_idle() -> bool:
+    """Return whether jobs are planned, but fewer than there are workers."""
+    return (queue := current_queue()) is not None and 0 < len(queue.waiting) < queue.num_workers
+
+
+def can_send(value: object) -> bool:
+    """Return whether ``value`` can be pickled for a worker."""
+    try:
+        cloudpickle.dumps(value)
+    except Exception:  # noqa: BLE001 (pickling can raise anything)
+        return False
+    return True
+
+
+def offload(job: Callable[[], T], is_complete: Callable[[T], bool] = lambda result: True) -> Planned[T]:
+    """Plan a job that cannot be split. It must heed time limits, and may be cut short and run again.
+
+    With workers, the job begins at once, and is queued if its pace shows that it is not cheap. A job that
+    returns at a time limit, instead of raising, needs ``is_complete``.
+    """
+    queue = current_queue()
+    if queue is None or seconds_left() <= 0.0:
+        return job
+    from camac_dra.training.global_generators import preserved_global_generators  # loads torch
+
+    seconds = max(CHEAP_SECONDS, queue.min_seconds)
+    with suppress(OutOfTimeError), time_limit(seconds), preserved_global_generators():
+        if is_complete(result := job()):
+            return lambda: result
+    if not can_send(job):
+        return job
+    results = queue.submit(job, [()], UNMEASURED_SECONDS)
+    return lambda: results()[0]
