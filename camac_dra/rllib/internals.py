@@ -105,3 +105,16 @@ def watch_remote_results(group: EnvRunnerGroup, watch: Callable[[Any], None]) ->
         return ready, results
 
     manager._fetch_result = fetch_and_watch
+
+
+def add_pending_runners(group: EnvRunnerGroup, count: int) -> list[Any]:
+    """Add env runners that RLlib leaves out until it has restored them, and return their handles.
+
+    The public ``add_workers`` declares them healthy at once, so sampling would wait until they have cores.
+    """
+    first = group.num_remote_env_runners() + 1
+    group.add_workers(count)
+    manager = group._worker_manager
+    for index in range(first, first + count):
+        manager.set_actor_state(index, healthy=False)
+    return [manager.actors()[index] for index in range(first, first + count)]

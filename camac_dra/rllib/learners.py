@@ -8,6 +8,8 @@ from functools import cache
 from typing import Any
 
 import torch
+from ray.rllib.algorithms.sac.sac_learner import SACLearner
+from ray.rllib.core import COMPONENT_OPTIMIZER
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.learner.torch.torch_learner import TorchLearner
 from ray.rllib.core.learner.training_data import TrainingData
@@ -18,6 +20,8 @@ from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.internals import make_train_batch
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
+
+LOG_TEMPERATURES = "log_temperatures"  # key in the state of a `Resumable`
 
 
 class MaskedLoss(TorchLearner):
@@ -42,6 +46,28 @@ class MaskedLoss(TorchLearner):
         embeddings = fwd_out.get(Columns.EMBEDDINGS)
         values = module.compute_values(batch, embeddings=embeddings)
         return 0.0 * (values.sum() + fwd_out[Columns.ACTION_DIST_INPUTS].sum())
+
+
+class Resumable(TorchLearner):
+    """Learner that continues from a saved state under its own configuration."""
+
+    def get_state(self, *args: Any, **kwargs: Any) -> dict[str, Any]:
+        """Return RLlib's state, and SAC's learned temperatures, which RLlib leaves out."""
+        state = super().get_state(*args, **kwargs)
+        if isinstance(self, SACLearner) and COMPONENT_OPTIMIZER in state:
+            state[LOG_TEMPERATURES] = {name: value.item() for name, value in self.curr_log_alpha.items()}
+        return state
+
+    def set_state(self, state: dict[str, Any]) -> None:
+        """Restore a state, except its learning rates. RLlib would use those until after the next update."""
+        optimizers = [each for name in self.module.keys() for _, each in self.get_optimizers_for_module(name)]  # noqa: SIM118
+        rates = [[group["lr"] for group in optimizer.param_groups] for optimizer in optimizers]
+        super().set_state(state)
+        for optimizer, own_rates in zip(optimizers, rates, strict=True):
+            for group, rate in zip(optimizer.param_groups, own_rates, strict=True):
+                group["lr"] = rate
+        for name, value in state.get(LOG_TEMPERATURES, {}).items():
+            self.curr_log_alpha[name].data.fill_(value)
 
 
 class InStep(MaskedLoss):

@@ -6,14 +6,14 @@ It trains one of RLlib's algorithms, and writes the same kind of run folder as t
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Mapping
 from dataclasses import asdict
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 import torch
 from ray.rllib.algorithms.algorithm import Algorithm
-from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
@@ -21,15 +21,18 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.internals import healthy_actors
-from camac_dra.rllib.run_config import algorithm_config
-from camac_dra.rllib.strict import (
-    EnvRunnersDownError,
-    raise_learner_failure,
-    raise_without_env_runners,
-)
+from camac_dra.rllib.learners import LOG_TEMPERATURES
+from camac_dra.rllib.processes import AlgorithmProcesses, processes_that_fit
+from camac_dra.rllib.strict import EnvRunnersDownError, raise_learner_failure
+from camac_dra.training.distributed.workers import MAX_FAILURES
 from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.outage import OutageTimer
+from camac_dra.training.training_loop import GRACE_SECONDS, IDLE_SECONDS
+from camac_dra.utils.errors import ClusterError
 from camac_dra.utils.schema import Config
+from camac_dra.utils.signals import Interrupter
+
+Result = TypeVar("Result")
 
 # The project's metric names, mapped to RLlib's
 _METRIC_KEYS = {
@@ -53,13 +56,18 @@ class RLlibTraining:
 
     A resumed run starts new episodes, and DQN and SAC start with an empty replay buffer.
 
+    This process keeps a copy of the learner's state after every iteration. If a learner is lost, training
+    continues from that copy, with as many processes as the remaining machines have room for.
+
     Attributes:
         team: the agents and their policy mapping.
         counters: training progress.
         episodes: metrics of the episodes that ended in the last iteration.
         returns: (1, N) mean return of each agent over recent episodes.
-        stopping: set when the process is about to exit; the current iteration always completes.
+        rllib: the algorithm, which is another one after a loss.
     """
+
+    rllib: Algorithm
 
     def __init__(self, config: Config, team: PolicyMapping) -> None:
         """Build the algorithm. Ray must be running."""
@@ -68,10 +76,26 @@ class RLlibTraining:
         self.counters = Counters()
         self.episodes = list[dict[str, float]]()
         self.returns = np.zeros((0, len(team.agent_ids)))
-        self.stopping = False
-        self._latest: dict[str, Any] | None = None
+        self._stopping = False
+        self._interrupter = Interrupter()
+        self._latest: dict[str, Any] | None = None  # the learner's state after the last complete iteration
+        self._replay_buffer: Any = None  # in this process, so it survives a loss
+        self._processes: AlgorithmProcesses | None = None
+        self._loss: str | None = None  # what was lost last
+        self._failures = 0  # losses since the last complete iteration
         self._outage = OutageTimer(config.training)
-        self.rllib: Algorithm = _build(algorithm_config(config, team))
+        self._wait_for_start()
+
+    @property
+    def stopping(self) -> bool:
+        """Whether the process is about to exit. An iteration is then abandoned after `GRACE_SECONDS`."""
+        return self._stopping
+
+    @stopping.setter
+    def stopping(self, stopping: bool) -> None:
+        self._stopping = stopping
+        if stopping:
+            self._interrupter.interrupt_after(GRACE_SECONDS)
 
     @property
     def num_envs(self) -> int:
@@ -81,26 +105,21 @@ class RLlibTraining:
     def train(self) -> dict[str, Any]:
         """Run one RLlib iteration and return its result, using the project's metric names.
 
-        Environment and network errors from any process are raised here. If all sampling processes are down,
-        the result is ``{}`` and the counters are unchanged.
+        Environment and network errors from any process are raised here. If the iteration lost a process,
+        found all workers down or was abandoned, the result is ``{}``, and the state is unchanged.
 
         Raises:
-            ClusterError: all sampling processes stayed down past the deadline of `OutageTimer`.
+            ClusterError: all workers stayed down past the deadline of `OutageTimer`, or processes were lost
+                in several attempts in a row.
             TrainingDivergedError: a loss, gradients or weights are not finite.
         """
-        previous = self._latest
-        self._latest = None
-        try:
-            result = self.rllib.train()
-        except EnvRunnersDownError:
-            self._latest = previous  # the last iteration's score belongs to these weights
-            self._outage.check()
+        self._learner_state()
+        outcome = self._interrupter.call(lambda: self._attempt(self._iterate))
+        if outcome is None:
             return {}
-        except Exception:
-            raise_learner_failure(self.rllib)  # non-finite weights make sampling fail too
-            raise
+        result, self._latest = outcome
+        self._failures = 0
         self._outage.reset()
-        raise_learner_failure(self.rllib)
         runner_results = result["env_runners"]
         for warning in _logged_items(runner_results, "warnings"):
             logger.warning("%s", warning)
@@ -133,41 +152,13 @@ class RLlibTraining:
         """Return weights, optimisers and counters."""
         return {"learner": dict(self._learner_state()), "counters": asdict(self.counters)}
 
-    def _learner_state(self) -> dict[str, Any]:
-        """Return the learner's weights and optimiser state, fetching them at most once per iteration.
-
-        APPO and IMPALA keep learning in the background between iterations. The result is cached so that all
-        callers see the same state until the next iteration.
-        """
-        if self._latest is not None:
-            return self._latest
-        state = self.rllib.learner_group.get_state()["learner"]
-        raise_learner_failure(self.rllib)
-        weights = {  # copied, because arrays from other processes are read-only
-            policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in arrays.items()}
-            for policy, arrays in state["rl_module"].items()
-        }
-        self._latest = {"weights": to_plain(weights), "optimizers": to_plain(state["optimizer"])}
-        return self._latest
-
     def set_training_state(self, state: dict[str, Any]) -> None:
         """Restore a state from ``get_training_state``. An incompatible state may raise any exception."""
+        self.stop()  # RLlib restarts its step count at 0, so the schedules must be shifted
         self.counters = Counters(**state["counters"])
-        self._latest = None
-        self.rllib.stop()
-        # RLlib restarts its step count at 0, so the schedules must be shifted by the completed steps.
-        self.rllib = _build(algorithm_config(self._run, self.team, self.counters.env_steps))
-        learner = state["learner"]
-        group = self.rllib.learner_group
-        weights = {
-            policy: {
-                f"actor.{name}" if name.startswith(Actor.INFERENCE_PREFIXES) else name: value
-                for name, value in arrays.items()
-            }
-            for policy, arrays in tensors_to_arrays(learner["weights"]).items()
-        }
-        group.set_state({"learner": {"rl_module": weights, "optimizer": learner["optimizers"]}})
-        self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
+        self._latest = to_plain(state["learner"])
+        self._replay_buffer = None
+        self._wait_for_start()
 
     def lost_on_resume(self) -> str | None:
         """Return a message that tells the user which training state is lost when a run is resumed.
@@ -181,23 +172,128 @@ class RLlibTraining:
 
     def stop(self) -> None:
         """Stop all of the algorithm's processes."""
-        self.rllib.stop()
+        processes, self._processes = self._processes, None
+        if processes is not None:
+            processes.stop()
+
+    # The learner's state
+
+    def _iterate(self) -> tuple[dict[str, Any], dict[str, Any]]:
+        """Return RLlib's result of an iteration, and the learner's state after it."""
+        return self.rllib.train(), self._fetch_state()
+
+    def _learner_state(self) -> dict[str, Any]:
+        while self._latest is None:
+            self._wait_for_start()
+            self._latest = self._attempt(self._fetch_state)
+        return self._latest
+
+    def _fetch_state(self) -> dict[str, Any]:
+        """Return a copy of the learner's weights and optimisers, or raise the error that spoiled them."""
+        raise_learner_failure(self.rllib)
+        state = self.rllib.learner_group.get_state(["learner/rl_module", "learner/optimizer"])["learner"]
+        weights = {  # RLlib gives scalars as plain numbers
+            policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in arrays.items()}
+            for policy, arrays in state["rl_module"].items()
+        }
+        learned = {LOG_TEMPERATURES: state[LOG_TEMPERATURES]} if LOG_TEMPERATURES in state else {}
+        return {"weights": weights, "optimizers": to_plain(state["optimizer"]), **learned}
+
+    def _send_state(self, learner: dict[str, Any]) -> None:
+        weights = {
+            policy: {
+                f"actor.{name}" if name.startswith(Actor.INFERENCE_PREFIXES) else name: value
+                for name, value in arrays.items()
+            }
+            for policy, arrays in tensors_to_arrays(learner["weights"]).items()
+        }
+        state = {
+            "rl_module": weights,
+            "optimizer": to_plain(learner["optimizers"]),  # torch would update these very tensors
+            LOG_TEMPERATURES: learner.get(LOG_TEMPERATURES, {}),
+        }
+        group = self.rllib.learner_group
+        group.set_state({"learner": state})
+        self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
+
+    # Lost processes
+
+    def _wait_for_start(self) -> None:
+        while not self._attempt(lambda: True):
+            time.sleep(IDLE_SECONDS)
+
+    def _attempt(self, work: Callable[[], Result]) -> Result | None:
+        """Return ``work()``, after starting the algorithm if necessary; None if processes are missing."""
+        if self._processes is not None and self._processes.lost:
+            self._give_up(self._processes.lost)
+        fresh = self._processes is None
+        processes = self._processes = self._processes or self._prepare()
+        if processes is None:
+            self._outage.check(f"The run lost {self._loss}, and no core is free")
+            return None
+        try:
+            if fresh:
+                self._start(processes)
+            return work()
+        except EnvRunnersDownError as error:
+            loss = processes.loss_behind(error) or "its workers"
+            if self.rllib.config.num_learners:  # they may hold all the cores that are left
+                self._give_up(loss)
+            else:
+                self._outage.check(f"The run lost {loss}")
+        except Exception as error:
+            if (loss := processes.loss_behind(error)) is None:
+                self._raise_cause(fresh)
+                raise
+            logger.debug("The loss of a process has raised", exc_info=True)
+            self._give_up(loss)
+        except BaseException:
+            if fresh:
+                self.stop()
+            raise
+        return None
+
+    def _raise_cause(self, fresh: bool) -> None:
+        """Raise the learners' error, if they have one: non-finite weights make sampling fail too."""
+        if fresh:
+            self.stop()
+        else:
+            self._latest = None
+            raise_learner_failure(self.rllib)
+
+    def _prepare(self) -> AlgorithmProcesses | None:
+        sizes = processes_that_fit(self._run.training, after_loss=self._loss is not None)
+        return sizes and AlgorithmProcesses(self._run, self.team, self.counters.env_steps, *sizes)
+
+    def _start(self, processes: AlgorithmProcesses) -> None:
+        self.rllib = processes.build()
+        if self._latest is not None:
+            self._send_state(self._latest)
+        if self._replay_buffer is not None:
+            self.rllib.local_replay_buffer = self._replay_buffer
+        self._replay_buffer = self.rllib.local_replay_buffer
+        learners, wanted = self.rllib.config.num_learners, self._run.training.num_learners
+        if learners < wanted:
+            where = f"with {learners} of {wanted} learners" if learners else "in the main process"
+            logger.warning("There is no room for all learners, so learning continues %s", where)
+
+    def _give_up(self, loss: str) -> None:
+        """End the processes that are left, so that the next attempt starts new ones."""
+        self._loss = loss
+        self._failures += 1
+        if self._failures < MAX_FAILURES:
+            logger.warning(
+                "Lost %s. Restarting RLlib's processes from iteration %d", loss, self.counters.iterations
+            )
+        self.stop()
+        if self._failures >= MAX_FAILURES:
+            raise ClusterError(
+                f"{self._failures} attempts in a row have lost a process, and the last one lost {loss}. "
+                "Check that it has enough memory"
+            )
 
 
 def _logged_items(results: Mapping[str, Any], key: str) -> list[Any]:
     """Return an ``item_series`` as a list. RLlib's `MetricsLogger.compile` unwraps a series of one item."""
     items = results.get(key, [])
     return items if isinstance(items, list) else [items]
-
-
-def _build(config: AlgorithmConfig) -> Algorithm:
-    """Build the algorithm. If its remote env runners fail to start, raise their original error."""
-    try:
-        algorithm = config.build_algo()
-    except IndexError:
-        # RLlib dropped all runners and had none left to query for the spaces. It raises the runners' original
-        # error only if restarts are disabled.
-        config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False).build_algo().stop()
-        raise
-    raise_without_env_runners(algorithm)
-    return algorithm

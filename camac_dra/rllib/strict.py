@@ -7,6 +7,7 @@ classes here report these failures instead. An env runner whose process was lost
 
 from __future__ import annotations
 
+import logging
 import pickle
 import traceback
 from functools import cache
@@ -19,11 +20,15 @@ from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.env.env_runner_group import EnvRunnerGroup
 
 from camac_dra.rllib.failures import ReportingEnvRunner, raise_reported_errors
-from camac_dra.rllib.learners import MaskedLoss
+from camac_dra.rllib.learners import MaskedLoss, Resumable
 from camac_dra.utils.errors import CamacError, ConfigurationError, TrainingDivergedError
 
+PROBE_TIMEOUT = 2.0  # seconds that the env runners that are down may delay the return of another
 
-class _StrictLearner(MaskedLoss):
+logger = logging.getLogger(__name__)
+
+
+class _StrictLearner(Resumable, MaskedLoss):
     """Learner that skips an update if it raises an error or has a non-finite loss or gradient.
 
     The first such error is stored rather than raised. If one learner raised an error, the other learners
@@ -96,15 +101,19 @@ def make_strict(config: AlgorithmConfig) -> None:
     `raise_learner_failure` raises the recorded errors.
     """
     runner = config.env_runner_cls or ReportingEnvRunner
-    config.env_runners(env_runner_cls=_with_mixin(_StrictEnvRunner, runner))
+    config.env_runners(env_runner_cls=with_mixin(_StrictEnvRunner, runner))
     if runner is ReportingEnvRunner:  # the array algorithms install this hook themselves
         config.callbacks(on_algorithm_init=raise_reported_errors)
-    config.learners(learner_class=_with_mixin(_StrictLearner, config.learner_class))
+    config.learners(learner_class=with_mixin(_StrictLearner, config.learner_class))
     config.framework(torch_skip_nan_gradients=True)  # turns off RLlib's own check, which is slower
+    # RLlib would discard every fragment that takes over a minute, and ask for it again.
+    config.env_runners(sample_timeout_s=None)
+    config.fault_tolerance(env_runner_health_probe_timeout_s=PROBE_TIMEOUT)
 
 
 @cache
-def _with_mixin(mixin: type, base: type) -> type:
+def with_mixin(mixin: type, base: type) -> type:
+    """Return a subclass of both, named after ``base``."""
     return mixin if issubclass(mixin, base) else type(base.__name__, (mixin, base), {})
 
 
@@ -116,16 +125,29 @@ def raise_without_env_runners(algorithm: Algorithm) -> None:
     """Patch ``algorithm`` so that training raises `EnvRunnersDownError` if all remote env runners are down.
 
     Without this check, PPO, DQN and SAC would wait forever, and APPO and IMPALA would sample from a runner
-    that has no environment.
+    that has no environment. The others also go on at full speed while some are down, whereas RLlib would wait
+    for those before every training step.
     """
     restore = algorithm.restore_env_runners  # RLlib calls it before every training step
+    runners = algorithm.env_runner_group
+    up = set(runners.healthy_env_runner_ids())
+    reported: set[int] = set()
 
     def restore_or_raise(env_runner_group: EnvRunnerGroup) -> list[int]:
-        restored = restore(env_runner_group)
-        if (
-            env_runner_group.num_remote_env_runners()
-            and not env_runner_group.num_healthy_remote_env_runners()
-        ):
+        count = runners.num_remote_env_runners()
+        down = set(range(1, count + 1)) - set(runners.healthy_env_runner_ids())
+        for index in sorted(down & up):
+            logger.warning("Worker %d is down", index)
+        reported.update(down & up)
+        up.difference_update(down)
+        answered = down and runners.foreach_env_runner_async_fetch_ready(
+            "ping", tag="ping", healthy_only=False, remote_worker_ids=sorted(down)
+        )
+        restored = restore(env_runner_group) if answered else []
+        for index in restored:
+            logger.warning("Worker %d %s", index, "is back" if index in reported else "has joined")
+        up.update(restored)
+        if count and not runners.num_healthy_remote_env_runners():
             raise EnvRunnersDownError
         return restored
 
@@ -135,7 +157,8 @@ def raise_without_env_runners(algorithm: Algorithm) -> None:
 def raise_learner_failure(algorithm: Algorithm) -> None:
     """Raise the first error that any learner has recorded; do nothing if there is none.
 
-    If the failure was a non-finite loss, gradient or weight, the error is a `TrainingDivergedError`.
+    If the failure was a non-finite loss, gradient or weight, the error is a `TrainingDivergedError`. A lost
+    learner raises Ray's error.
     """
     for result in algorithm.learner_group.foreach_learner(_get_failure):
         if (failure := result.get()) is not None:

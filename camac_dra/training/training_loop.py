@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from dataclasses import asdict
 from enum import Enum
 from functools import cached_property
@@ -46,7 +47,13 @@ from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
+from camac_dra.utils.errors import (
+    ClusterError,
+    ConfigurationError,
+    ModelError,
+    OutOfTimeError,
+    TrainingDivergedError,
+)
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
@@ -57,6 +64,9 @@ IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
 LONG_SECONDS = 2.0  # after which a validation shows its progress
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
+_CLUSTER_OPTION = re.compile(
+    r" --(training\.)?(address|num_workers|min_workers|num_learners|num_gpus)[ =]\S+"
+)
 
 
 class Status(Enum):
@@ -192,6 +202,7 @@ class TrainingLoop:
             TrainingDivergedError: a loss or weight is not finite; the message names the last good checkpoint.
             ConfigurationError, ModelError: user code failed. For example, a custom model failed, or a reward
                 function returned NaN. The message names the last good checkpoint.
+            ClusterError: too many machines were lost. The message has a command that resumes without them.
             OutputError: a file cannot be written; the last good checkpoint is preserved.
         """
         self._session_start = time.monotonic()
@@ -229,6 +240,11 @@ class TrainingLoop:
         except (ConfigurationError, ModelError) as error:
             self._write_metrics(Status.FAILED)
             raise self._failure_error(error) from error
+        except ClusterError as error:
+            with suppress(ClusterError):  # the state may have been on a lost machine
+                self._run.checkpoints.save(self.snapshot())
+            self._write_metrics(Status.FAILED)
+            raise self._cluster_error(error) from error
         finally:
             self._display.end()
             self._events.close()
@@ -506,6 +522,18 @@ class TrainingLoop:
         return type(cause)(
             f"{cause}. Training failed in iteration {self.history.iterations + 1}; "
             f"{self._describe_checkpoints()}. Fix the error, then resume: {self.resume_command}"
+        )
+
+    def _cluster_error(self, error: ClusterError) -> ClusterError:
+        training = self.config.training
+        command = _CLUSTER_OPTION.sub("", self.resume_command)
+        command += " --num_workers 0" * bool(training.num_workers)
+        command += " --training.min_workers null" * bool(training.min_workers)
+        command += " --training.num_learners 0" * bool(training.num_learners)
+        command += " --num_gpus 0" * bool(training.num_gpus)
+        return ClusterError(
+            f"{error}. Training failed in iteration {self.history.iterations + 1}; "
+            f"{self._describe_checkpoints()}. To resume on this machine alone: {command}"
         )
 
     def _describe_checkpoints(self) -> str:

@@ -7,11 +7,15 @@ signal has already arrived. Under ``nohup``, SIGHUP is always ignored.
 
 from __future__ import annotations
 
+import _thread
 import signal
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import FrameType
+from typing import TypeVar
+
+Result = TypeVar("Result")
 
 HANGUP: tuple[int, ...] = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows has none
 
@@ -70,6 +74,42 @@ def _raise_sigint(number: int) -> None:
     if not callable(signal.getsignal(signal.SIGINT)):  # ignored, as in a script's background job
         raise KeyboardInterrupt
     signal.raise_signal(signal.SIGINT)
+
+
+class Interrupter:
+    """Aborts the main thread's call into a library that has no deadline, as a Ctrl-C would."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._calling = False
+        self._interrupted = False
+
+    def call(self, function: Callable[[], Result]) -> Result | None:
+        """Return ``function()``, or None if `interrupt_after` has aborted it."""
+        self._interrupted = False
+        try:
+            try:
+                self._calling = _in_main_thread()
+                return function()
+            finally:
+                with self._lock:  # an interruption that has begun arrives before the outer block ends
+                    self._calling = False
+        except KeyboardInterrupt:
+            if self._interrupted:
+                return None
+            raise
+
+    def interrupt_after(self, seconds: float) -> None:
+        """Abort the `call` that is in progress ``seconds`` from now, if any."""
+        timer = threading.Timer(seconds, self._interrupt)
+        timer.daemon = True
+        timer.start()
+
+    def _interrupt(self) -> None:
+        with self._lock:
+            if self._calling:
+                self._interrupted = True
+                _thread.interrupt_main()
 
 
 def _in_main_thread() -> bool:

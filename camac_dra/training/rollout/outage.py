@@ -21,10 +21,11 @@ class OutageTimer:
         """Record that a worker has responded."""
         self._since = None
 
-    def check(self) -> None:
+    def check(self, cause: str = "See Ray's logs for the cause") -> None:
         """Record that no worker is responding, and fail if this has been the case for too long.
 
-        The time limit is set by the ``--wait`` option, but is always at least two minutes.
+        The time limit is set by the ``--wait`` option, but is always at least two minutes. The error's
+        message ends with the sentence ``cause``.
 
         Raises:
             ClusterError: no worker has responded within the time limit.
@@ -40,6 +41,5 @@ class OutageTimer:
         limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * can_autoscale())
         if waited > limit:
             raise ClusterError(
-                f"none of the {self._training.num_workers} workers responded within {limit:g} s. "
-                "See Ray's logs for the cause"
+                f"none of the {self._training.num_workers} workers responded within {limit:g} s. {cause}"
             )

@@ -9,8 +9,8 @@ from typing import Any
 
 import ray
 from ray.exceptions import ActorDiedError, RayError
-from ray.util import get_current_placement_group
 
+from camac_dra.utils.cluster.nodes import free_resources
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import ConfigurationError
 
@@ -42,7 +42,7 @@ class WorkerPool:
         Raises:
             ConfigurationError: no worker started.
         """
-        free = _free_cores(count)
+        free = math.floor(free_resources({"CPU": count}, FREE_CORES_TIMEOUT)["CPU"])
         self._worker_class = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(worker_class)
         self._arguments = arguments  # sent by value: Ray may try to fetch a shared object from a lost node
         self._pings: dict[ray.ObjectRef, int] = {}  # of workers that are starting or down, with their index
@@ -81,11 +81,7 @@ class WorkerPool:
         """Wait until as many workers have started as can run on ``free`` cores, but for at least one."""
         count = len(self.actors)
         if free < count:
-            logger.warning(
-                "The workers need %d cores, but only %d are free. Starting with %d of the workers. "
-                "The others will join as cores become free. Use --min_workers %d to wait for all of them",
-                *(count, free, max(free, 1), count),
-            )
+            warn_of_late_workers(count, free)
         ray.wait(list(self._pings), num_returns=min(max(free, 1), count), timeout=START_TIMEOUT)
         failures = self._check_pings()
         if len(self._pings) == count:
@@ -163,16 +159,10 @@ class WorkerPool:
             ray.kill(actor)
 
 
-def _free_cores(count: int) -> int:
-    """Return the number of free cores, after waiting briefly for ``count`` cores to become free.
-
-    Inside a Ray Tune trial, return ``count``, because the trial has already reserved its cores.
-    """
-    deadline = time.monotonic() + FREE_CORES_TIMEOUT
-    free = count
-    while get_current_placement_group() is None:
-        free = math.floor(ray.available_resources().get("CPU", 0.0))
-        if free >= count or time.monotonic() > deadline:
-            break
-        time.sleep(0.2)
-    return free
+def warn_of_late_workers(count: int, free: int) -> None:
+    """Warn that ``count`` workers begin with only ``free`` cores."""
+    logger.warning(
+        "The workers need %d cores, but only %d are free. Starting with %d of the workers. "
+        "The others will join as cores become free. Use --min_workers %d to wait for all of them",
+        *(count, free, max(free, 1), count),
+    )

@@ -9,7 +9,7 @@ import os
 import platform
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +18,7 @@ from ray.exceptions import GetTimeoutError, RayError
 from ray.util import get_current_placement_group, placement_group, remove_placement_group
 
 from camac_dra import __version__
+from camac_dra.utils.cluster.ray_internals import free_resources_by_node
 from camac_dra.utils.cluster.ray_settings import pinned_actor_options, unresponsive_nodes
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TrainingConfig
@@ -109,6 +110,29 @@ def node_name(node: dict[str, Any]) -> str:
     return f"{node['NodeManagerHostname']} ({node['NodeManagerAddress']})"
 
 
+def free_resources(wanted: Mapping[str, float], seconds: float) -> dict[str, float]:
+    """Return the free amounts of the ``wanted`` resources on the nodes that respond.
+
+    If the nodes have more, wait up to ``seconds`` for it, as processes that just ended may still hold it.
+    Inside a Tune trial, return ``wanted``, because the trial has already reserved its resources.
+    """
+    if get_current_placement_group() is not None or not any(wanted.values()):
+        return dict(wanted)
+    deadline = time.monotonic() + seconds
+    silent = unresponsive_nodes()
+    totals = {n["NodeID"]: n["Resources"] for n in ray.nodes() if n["Alive"] and n["NodeID"] not in silent}
+
+    def amounts(by_node: Mapping[str, Mapping[str, float]]) -> dict[str, float]:
+        return {name: sum(by_node.get(node, {}).get(name, 0.0) for node in totals) for name in wanted}
+
+    enough = {name: min(total, wanted[name]) for name, total in amounts(totals).items()}
+    while True:
+        free = amounts(free_resources_by_node())
+        if all(free[name] >= enough[name] for name in wanted) or time.monotonic() > deadline:
+            return free
+        time.sleep(0.2)
+
+
 def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None, suggestion: str) -> None:
     """Wait until the cluster can schedule these CPU and GPU bundles. Log a warning if the wait is long.
 
@@ -185,19 +209,17 @@ def can_autoscale() -> bool:
 def wait_for_training_resources(training: TrainingConfig) -> None:
     """Wait until the cluster has the minimum resources that a training run needs.
 
-    With one of this project's algorithms, a run can start once there is room for ``min_workers`` worker
-    processes. With an RLlib algorithm, there must be room for all ``num_workers``. See `wait_for_resources`
-    for the timeout.
+    A run can start once there is room for its learners and for ``min_workers`` worker processes. See
+    `wait_for_resources` for the timeout.
     """
     core = {"CPU": 1.0}
     gpu = {"GPU": training.num_gpus}
-    if training.trainer == "rllib":
-        learners = [gpu if training.num_gpus else core] * training.num_learners
-        workers = training.num_workers
-        suggestion = "values for --num_workers and --num_learners that add up to at most {}"
+    workers = min(training.num_workers, training.min_workers or 1)
+    learners = [gpu if training.num_gpus else core] * training.num_learners * (training.trainer == "rllib")
+    if core in learners:
+        option = "--min_workers" if workers > 1 else "--num_workers"
+        suggestion = f"values for {option} and --training.num_learners that add up to at most {{}}"
     else:
-        learners = []
-        workers = min(training.num_workers, training.min_workers or 1)
         suggestion = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
     learners = learners or [gpu] * (training.num_gpus > 0)
     wait_for_resources([*learners, *[core] * workers], training.wait_limit, suggestion)

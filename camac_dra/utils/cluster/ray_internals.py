@@ -13,12 +13,14 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from dataclasses import dataclass
 from functools import cache, partial, wraps
 from typing import Any
 
 # These loggers warn of things that the user cannot change, and Ray has no option to silence them.
 TOKEN_LOGGER = "ray._private.authentication.authentication_token_setup"  # whenever a token is present
 DEPRECATION_LOGGER = "ray._common.deprecation"  # of RLlib's own calls
+BACKEND_LOGGER = "ray.train._internal.backend_executor"  # of a restart of learners that RLlib never makes
 
 CONNECT_ATTEMPTS = 4
 SLOW_START_SECONDS = 300
@@ -205,6 +207,67 @@ def metrics_export_seconds() -> float:
     import ray
 
     return ray._config.metrics_report_interval_ms() / 1000.0
+
+
+def free_resources_by_node() -> dict[str, dict[str, float]]:
+    """Return the free resources by node id. `ray.available_resources` only gives their sum."""
+    from ray._private import state
+
+    return state.available_resources_per_node()
+
+
+@dataclass(frozen=True)
+class ActorRecord:
+    """An entry of Ray's table of actors."""
+
+    id: str
+    class_name: str
+    node_id: str
+    host: str
+    port: int  # of its gRPC server; 0 while it has no process
+    restartable: bool
+    restarts: int
+    dead: bool  # for good
+    was_lost: bool  # it has died at some time, and not from an error in its constructor
+
+
+def own_actors() -> list[ActorRecord]:
+    """Return the actors that this process has created. The public `list_actors` needs the dashboard."""
+    from ray._private import state, worker
+    from ray.core.generated.gcs_pb2 import ActorTableData
+
+    this = worker.global_worker
+    table = state.state._connect_and_get_accessor().get_actor_table(this.current_job_id, None)
+    return [
+        ActorRecord(
+            id=row.actor_id.hex(),
+            class_name=row.class_name,
+            node_id=row.address.node_id.hex(),
+            host=row.address.ip_address,
+            port=row.address.port,
+            restartable=row.max_restarts != 0,
+            restarts=row.num_restarts,
+            dead=(dead := row.state == ActorTableData.DEAD),
+            was_lost=row.num_restarts > 0
+            or (dead and not row.death_cause.HasField("creation_task_failure_context")),
+        )
+        for row in map(ActorTableData.FromString, table)
+        if row.owner_address.worker_id == this.worker_id
+    ]
+
+
+def actor_id(handle: Any) -> str:
+    """Return the id by which `own_actors` lists an actor. Only the actor itself has a public way to ask."""
+    return handle._actor_id.hex()
+
+
+def kill_actor(identifier: str, *, restart: bool) -> None:
+    """Kill one of `own_actors`. `ray.kill` needs its handle, which a library may not have returned yet."""
+    import ray
+    from ray._private import worker
+
+    with suppress(ray.exceptions.ActorHandleNotFoundError):  # it has ended with its last handle
+        worker.global_worker.core_worker.kill_actor(ray.ActorID.from_hex(identifier), not restart)
 
 
 # -- Ray's copy of cloudpickle ----

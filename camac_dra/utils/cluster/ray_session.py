@@ -15,7 +15,7 @@ from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from camac_dra.utils.cluster.ray_internals import DEPRECATION_LOGGER
+from camac_dra.utils.cluster.ray_internals import BACKEND_LOGGER, DEPRECATION_LOGGER
 from camac_dra.utils.cluster.ray_settings import (
     TOKEN,
     TOKEN_FILE,
@@ -45,6 +45,8 @@ NOISY_LOGGERS = (
     "ray.tune",
     DEPRECATION_LOGGER,
 )
+# These log a traceback for each call to a lost actor. The run reports the loss once, in its own words.
+LOSS_LOGGERS = ("ray.rllib.utils.actor_manager", BACKEND_LOGGER)
 
 
 @contextmanager
@@ -181,7 +183,9 @@ def in_short(error: Exception) -> str:
 
 
 def quiet_ray() -> None:
-    """Silence RLlib's deprecation warnings and Tune's tables. Errors are still logged."""
+    """Silence RLlib's deprecation warnings and Tune's tables. Errors are logged, except of lost actors."""
     os.environ.setdefault("RAY_AIR_NEW_OUTPUT", "0")
     for name in NOISY_LOGGERS:
         logging.getLogger(name).setLevel(logging.ERROR)
+    for name in LOSS_LOGGERS:
+        logging.getLogger(name).setLevel(logging.CRITICAL)

@@ -56,7 +56,6 @@ class TrainingConfig(Section):
         None,
         "On a cluster, start training once this many workers are available; the rest join when there is "
         "room. If null, one is enough.",
-        If.OWN_TRAINER,
         resumable=True,
     )
     wait_limit: NonNegative | None = setting(

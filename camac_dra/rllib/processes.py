@@ -1,0 +1,161 @@
+"""The processes of a run's RLlib algorithm: starting those that fit, noticing their loss, and ending them."""
+
+from __future__ import annotations
+
+import logging
+import math
+import sys
+import threading
+from typing import Any
+
+from ray.exceptions import ObjectLostError, RayActorError
+from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.algorithms.impala import IMPALAConfig
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+
+from camac_dra.models.team import PolicyMapping
+from camac_dra.rllib.internals import add_pending_runners
+from camac_dra.rllib.run_config import algorithm_config
+from camac_dra.rllib.strict import raise_without_env_runners, with_mixin
+from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT, warn_of_late_workers
+from camac_dra.utils.cluster.actor_watch import ActorWatch
+from camac_dra.utils.cluster.nodes import free_resources
+from camac_dra.utils.cluster.ray_internals import ActorRecord
+from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.config.requirements import sampled
+from camac_dra.utils.errors import CamacError, ClusterError
+from camac_dra.utils.schema import Config, TrainingConfig
+
+RELEASE_TIMEOUT = 10.0  # seconds for ended processes to release their cores; a suspended one takes 5
+
+logger = logging.getLogger(__name__)
+
+
+class AlgorithmProcesses:
+    """One RLlib algorithm, and a watch that ends its waits for lost processes.
+
+    RLlib replaces a lost env runner, and trains with the others meanwhile. After the loss of a learner, its
+    calls raise arbitrary errors, which `loss_behind` recognises; the algorithm must then be built anew.
+    """
+
+    def __init__(
+        self, run: Config, team: PolicyMapping, steps_done: int, workers: int, learners: int
+    ) -> None:
+        """Prepare an algorithm that starts with ``workers`` of the run's env runners; the rest join later."""
+        self._latecomers = run.training.num_workers - workers
+        self._config = _config_for(run, team, steps_done, workers, learners)
+        # A fragment is lost with its env runner, and the learners that have theirs wait for it forever.
+        runners_are_essential = isinstance(self._config, IMPALAConfig) and learners > 1
+        self._watch = ActorWatch(_role, lambda actor: runners_are_essential or not actor.restartable)
+        self._algorithm: Algorithm | None = None
+
+    @property
+    def lost(self) -> str | None:
+        """A description of the lost process without which the algorithm cannot go on, or None."""
+        return self._watch.lost
+
+    def build(self) -> Algorithm:
+        """Start the processes. If the env runners fail to start, raise their original error."""
+        try:
+            self._algorithm = self._config.build_algo()
+        except IndexError:
+            # RLlib dropped all runners and had none left to query for the spaces. It raises the runners'
+            # original error only if restarts are disabled.
+            if self._watch.first_loss() is None:
+                once = self._config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False)
+                once.build_algo().stop()
+            raise
+        raise_without_env_runners(self._algorithm)
+        self._watch.started(add_pending_runners(self._algorithm.env_runner_group, self._latecomers))
+        return self._algorithm
+
+    def loss_behind(self, error: Exception) -> str | None:
+        """Describe the lost process that may have caused ``error``, or return None if there is none."""
+        if isinstance(error, CamacError):
+            return None
+        if loss := self._watch.first_loss():
+            return loss
+        unreachable = isinstance(error, (RayActorError, ObjectLostError))
+        if unreachable and not getattr(error, "actor_init_failed", False):
+            return f"the connection to a process ({in_short(error)})"
+        return None
+
+    def stop(self) -> None:
+        """Close the environments and end all processes, waiting at most `STOP_TIMEOUT` for them."""
+        algorithm, self._algorithm = self._algorithm, None
+        self._watch.close()
+        deadline = threading.Timer(STOP_TIMEOUT, self._watch.kill_all)
+        deadline.start()
+        try:
+            self._watch.kill_unavailable()
+            if algorithm is not None:
+                algorithm.stop()
+        finally:
+            deadline.cancel()
+            self._watch.kill_all()
+
+
+def processes_that_fit(training: TrainingConfig, *, after_loss: bool) -> tuple[int, int] | None:
+    """Return the numbers of workers and learners to start with, or None if no worker has room after a loss.
+
+    Learners get their cores first. After a loss, they leave one to a worker; with none, the driver learns.
+
+    Raises:
+        ClusterError: no GPU is left for a learner.
+    """
+    workers, learners = training.num_workers, training.num_learners
+    resource, share = ("GPU", training.num_gpus) if training.num_gpus else ("CPU", 1.0)
+    wanted = {"CPU": float(workers), "GPU": 0.0}
+    wanted[resource] += learners * share
+    free = free_resources(wanted, RELEASE_TIMEOUT)
+    if after_loss:
+        spare = free[resource] - (resource == "CPU" and workers > 0)
+        learners = max(0, min(learners, math.floor(round(spare / share, 4))))
+        if resource == "GPU" and training.num_learners and not learners:
+            raise ClusterError("no GPU is left for a learner")
+    cores = max(0, math.floor(free["CPU"]) - learners * (resource == "CPU"))
+    if cores < workers:
+        if after_loss and not cores:
+            return None
+        warn_of_late_workers(workers, cores)
+    return min(workers, max(1, cores)), learners
+
+
+def _config_for(
+    run: Config, team: PolicyMapping, steps_done: int, workers: int, learners: int
+) -> AlgorithmConfig:
+    """Return a configuration for these numbers of processes. A worker's share stays that of the run."""
+    fitted = run
+    if (workers, learners) != (run.training.num_workers, run.training.num_learners):
+        num_envs, steps = sampled(run)
+        learners = min(learners, num_envs * max(1, workers))
+        sizes = {"num_workers": workers, "num_learners": learners, "num_envs": num_envs}
+        fitted = run.with_value(
+            "training", run.training.model_copy(update=sizes | {"fragment_length": steps})
+        )
+    config = algorithm_config(fitted, team, steps_done)
+    if workers < run.training.num_workers:
+        config.environment(env_config={"run": run})
+        config.env_runners(env_runner_cls=with_mixin(_CountsLatecomers, config.env_runner_cls))
+    if learners > 1:
+        # Else RLlib may drop a batch for only some learners. Every iteration waits for its own requests.
+        config.learners(max_requests_in_flight_per_learner=sys.maxsize)
+    return config
+
+
+class _CountsLatecomers(MultiAgentEnvRunner):
+    """Env runner that tells its environments the run's number of workers, though fewer have started."""
+
+    def __init__(self, config: AlgorithmConfig, **kwargs: Any) -> None:
+        own = config.copy(copy_frozen=False).env_runners(
+            num_env_runners=config.env_config["run"].training.num_workers,
+            rollout_fragment_length=config.get_rollout_fragment_length(),
+        )
+        super().__init__(config=own, **kwargs)
+
+
+def _role(actor: ActorRecord) -> str:
+    if actor.class_name == "EnvRunnerStateServer":
+        return "RLlib's server of weights"
+    return "a worker" if actor.restartable else "a learner"
