@@ -114,7 +114,11 @@ def add_pending_runners(group: EnvRunnerGroup, count: int) -> list[Any]:
     """
     first = group.num_remote_env_runners() + 1
     group.add_workers(count)
-    manager = group._worker_manager
     for index in range(first, first + count):
-        manager.set_actor_state(index, healthy=False)
-    return [manager.actors()[index] for index in range(first, first + count)]
+        mark_unhealthy(group, index)
+    return [group._worker_manager.actors()[index] for index in range(first, first + count)]
+
+
+def mark_unhealthy(group: EnvRunnerGroup, index: int) -> None:
+    """Leave an env runner out until RLlib has restored it. RLlib itself does so only after a failed call."""
+    group._worker_manager.set_actor_state(index, healthy=False)

@@ -6,6 +6,7 @@ import logging
 import math
 import sys
 import threading
+from collections import Counter
 from typing import Any
 
 from ray.exceptions import ObjectLostError, RayActorError
@@ -15,13 +16,13 @@ from ray.rllib.algorithms.impala import IMPALAConfig
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
 from camac_dra.models.team import PolicyMapping
-from camac_dra.rllib.internals import add_pending_runners
+from camac_dra.rllib.internals import add_pending_runners, healthy_actors, mark_unhealthy
 from camac_dra.rllib.run_config import algorithm_config
 from camac_dra.rllib.strict import raise_without_env_runners, with_mixin
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT, warn_of_late_workers
 from camac_dra.utils.cluster.actor_watch import ActorWatch
 from camac_dra.utils.cluster.nodes import free_resources
-from camac_dra.utils.cluster.ray_internals import ActorRecord
+from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import CamacError, ClusterError
@@ -49,6 +50,7 @@ class AlgorithmProcesses:
         runners_are_essential = isinstance(self._config, IMPALAConfig) and learners > 1
         self._watch = ActorWatch(_role, lambda actor: runners_are_essential or not actor.restartable)
         self._algorithm: Algorithm | None = None
+        self._known_restarts = Counter[str]()
 
     @property
     def lost(self) -> str | None:
@@ -69,6 +71,16 @@ class AlgorithmProcesses:
         raise_without_env_runners(self._algorithm)
         self._watch.started(add_pending_runners(self._algorithm.env_runner_group, self._latecomers))
         return self._algorithm
+
+    def report_restarts(self) -> None:
+        """Tell RLlib of env runners that were restarted between its calls, and so lack the weights."""
+        assert self._algorithm is not None
+        group = self._algorithm.env_runner_group
+        restarts = self._watch.restarts
+        new, self._known_restarts = restarts - self._known_restarts, restarts
+        for index, actor in zip(group.healthy_env_runner_ids(), healthy_actors(group), strict=True):
+            if new[actor_id(actor)]:
+                mark_unhealthy(group, index)
 
     def loss_behind(self, error: Exception) -> str | None:
         """Describe the lost process that may have caused ``error``, or return None if there is none."""

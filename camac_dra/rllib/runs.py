@@ -234,6 +234,7 @@ class RLlibTraining:
         try:
             if fresh:
                 self._start(processes)
+            processes.report_restarts()
             return work()
         except EnvRunnersDownError as error:
             loss = processes.loss_behind(error) or "its workers"

@@ -16,6 +16,7 @@ import psutil
 import pytest
 import ray
 import torch
+from ray.exceptions import RayActorError
 
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.rllib import processes, runs
@@ -74,6 +75,12 @@ def occupied(cores: int) -> Iterator[Any]:
         ray.util.remove_placement_group(group)
 
 
+def is_up(actor: Any) -> bool:
+    with suppress(RayActorError):
+        return ray.get(actor.__ray_ready__.remote())
+    return False
+
+
 def train_until(trainer: Any, iterations: int) -> None:
     while trainer.counters.iterations < iterations:
         trainer.train()
@@ -114,6 +121,23 @@ def test_a_suspended_worker_is_replaced(caplog: pytest.LogCaptureFixture) -> Non
             train_until(trainer, 2)
     assert "Replacing a worker on " in caplog.text
     assert "Worker 1 is back" in caplog.text
+
+
+def test_a_worker_that_is_restarted_between_iterations_gets_the_weights() -> None:
+    def versions() -> list[int]:
+        trainer.train()
+        group = trainer.rllib.env_runner_group
+        return group.foreach_env_runner(
+            lambda runner: runner.get_state()["weights_seq_no"], local_env_runner=False
+        )
+
+    with training("APPO", {"training.num_workers": 1}) as trainer:
+        trainer.train()
+        worker_process(trainer).kill()
+        eventually(lambda: trainer._processes._watch.restarts.total() > 0)
+        (worker,) = trainer.workers()
+        eventually(lambda: is_up(worker))
+        eventually(lambda: any(versions()))
 
 
 def test_workers_join_when_cores_become_free(

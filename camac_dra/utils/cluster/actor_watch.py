@@ -38,11 +38,13 @@ class ActorWatch:
 
     Attributes:
         lost: a description of the first essential actor that was lost, or None.
+        restarts: how often Ray has restarted each actor, by id.
     """
 
     def __init__(self, role: Callable[[ActorRecord], str], essential: Callable[[ActorRecord], bool]) -> None:
         """Start watching. ``role`` returns an actor's name for messages, such as ``a learner``."""
         self.lost: str | None = None
+        self.restarts = Counter[str]()
         self._role = role
         self._essential = essential
         self._earlier = {actor.id for actor in own_actors()}
@@ -93,6 +95,7 @@ class ActorWatch:
         while not self._closed.wait(CHECK_INTERVAL) and self._ids != set() and ray.is_initialized():
             starting = self._ids is None
             actors = self._actors()
+            self.restarts = Counter({actor.id: actor.restarts for actor in actors})
             silent = _silent(actors)
             self._missed = Counter({actor.id: self._missed[actor.id] + 1 for actor in silent})
             essential = [actor for actor in actors if starting or self._essential(actor)]
