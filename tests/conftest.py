@@ -14,6 +14,7 @@ import signal
 for _name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMEXPR_NUM_THREADS"):
     os.environ.setdefault(_name, "1")
 os.environ.setdefault("MPLBACKEND", "Agg")
+os.environ["RAY_ENABLE_AUTO_CONNECT"] = "0"  # Ray's own start queries the clouds' metadata addresses
 os.environ["CAMAC_DRA_CACHE_DIR"] = ""  # never the user's cache; see `_shared_baselines`
 
 import gc  # noqa: E402

@@ -124,3 +124,16 @@ def test_token_is_generated_if_the_user_has_none(
     monkeypatch.setattr("ray.init", lambda **options: None)
     start_ray()
     assert len(os.environ.get("RAY_AUTH_TOKEN", "")) == (64 if user_token is None else 0)
+
+
+def test_start_keeps_a_running_ray(ray_cluster: Any) -> None:
+    address = ray_cluster.get_runtime_context().gcs_address
+    start_ray(num_cpus=1)
+    assert ray_cluster.get_runtime_context().gcs_address == address
+
+
+def test_tests_cannot_start_ray_implicitly() -> None:
+    program = "import ray; ray.init = lambda: print('started'); ray.put(0)"
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=200)
+    assert "has not been started" in result.stderr
+    assert not result.stdout

@@ -10,6 +10,7 @@ from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import network_spec
 from camac_dra.rllib.policies import policies, save_policies
 from camac_dra.rllib.scaling import ObservationScaling
+from camac_dra.utils.cluster.ray_settings import start_ray
 
 __all__ = [
     "APPOArrays",
@@ -22,4 +23,5 @@ __all__ = [
     "network_spec",
     "policies",
     "save_policies",
+    "start_ray",
 ]

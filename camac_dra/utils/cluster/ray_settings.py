@@ -51,17 +51,20 @@ def set_environment_defaults() -> None:
 def start_ray(**options: Any) -> None:
     """Start a token-protected Ray instance that listens on loopback only. ``options`` go to `ray.init`.
 
+    Unlike Ray's own start, it sends no usage reports and queries no cloud's metadata address. If this process
+    already runs Ray, nothing changes.
+
     Running code on the instance requires the token. If the user has a token in ``RAY_AUTH_TOKEN``,
     ``RAY_AUTH_TOKEN_PATH`` or ``~/.ray/auth_token``, that token is used. Otherwise a token is generated for
-    this process and its children. Only an explicit ``RAY_AUTH_MODE=disabled`` turns authentication off.
-
-    If this function did not generate a token, Ray would generate one and save it in the home folder. That is
-    undesirable: other users might read the file, and the file would change how later clusters start.
+    this process and its children; Ray would save one in the home folder, where it changes how later clusters
+    start. Only an explicit ``RAY_AUTH_MODE=disabled`` turns authentication off.
 
     If Ray's own time limits end the start, as on a busy machine, it is repeated once with longer ones.
     """
     import ray
 
+    if ray.is_initialized():
+        return
     set_environment_defaults()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
