@@ -141,6 +141,18 @@ class InStep(MaskedLoss):
         )
 
 
+class RepeatedBatches(TorchLearner):
+    """APPO learner that trains on each batch as often as the circular buffer would, within one update.
+
+    That buffer polls 10,000 times a second. It also produces a result for every repetition, of which the
+    algorithm collects one per batch, so the metrics fall ever further behind.
+    """
+
+    def _create_iterator_if_necessary(self, **kwargs: Any) -> Iterator[MultiAgentBatch]:
+        for _ in range(self.config.circular_buffer_iterations_per_batch):
+            yield from super()._create_iterator_if_necessary(**kwargs)
+
+
 def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) -> Iterator[MultiAgentBatch]:
     """Yield ``count`` shuffled minibatches, each with ``size`` rows per module, repeating epochs as needed.
 

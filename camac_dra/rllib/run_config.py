@@ -16,12 +16,11 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
+from camac_dra.rllib.learners import RepeatedBatches
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
-from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment
+from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment, TimedEnvRunner
 from camac_dra.rllib.scaling import ObservationScaling
-from camac_dra.rllib.strict import (
-    make_strict,
-)
+from camac_dra.rllib.strict import make_strict, with_mixin
 from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
@@ -38,6 +37,7 @@ _TRAINING_SETTINGS = (
     "target_update_freq",
     "target_update_rate",
 )
+_POLL_SECONDS = 0.02  # APPO's and IMPALA's wait for fragments; RLlib's 0 takes a whole core
 _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
 
 
@@ -89,6 +89,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
     config.callbacks(callbacks)
     make_strict(config)
+    config.env_runners(env_runner_cls=with_mixin(TimedEnvRunner, config.env_runner_cls))
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
     # A resumed run must not repeat its first episodes.
@@ -117,6 +118,13 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if isinstance(config, _PPOByFragments) or not isinstance(config, PPOConfig):
         config.env_runners(rollout_fragment_length=steps)
     if not isinstance(config, PPOConfig):
+        # A second request keeps a runner at work while the driver learns or saves. A runner fetches its
+        # weights when it begins a fragment, so they are no older for that.
+        config.env_runners(max_requests_in_flight_per_env_runner=2)
+        config.training(timeout_s_sampler_manager=_POLL_SECONDS)
+        if isinstance(config, APPOConfig):
+            config.training(use_circular_buffer=False)
+            config.learners(learner_class=with_mixin(RepeatedBatches, config.learner_class))
         config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
         return config
     # Arrays count agent-steps.

@@ -1,7 +1,8 @@
-"""The environment and the callbacks with which RLlib's env runners sample for a run."""
+"""The environment, callbacks and env runner with which RLlib samples for a run."""
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping
 from typing import Any
 
@@ -13,8 +14,10 @@ from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
+from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.rollout.monitors import ExperienceMonitor
+from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.schema import Config
 
 
@@ -72,3 +75,16 @@ class ExperienceChecks(RLlibCallback):
             observations, rewards, active = columns[Columns.OBS], columns[Columns.REWARDS], columns[ACTIVE]
             for warning in self._monitor.check(self._fragments, observations, rewards, active, episodes.done):
                 metrics_logger.log_value("warnings", warning, reduce="item_series")
+
+
+class TimedEnvRunner(ReportingEnvRunner):
+    """Env runner that reports its `WorkTime` with each sample, if it is a worker."""
+
+    def sample(self, **kwargs: Any) -> list[Any]:
+        """Return the samples, and add the period since the previous ones to the training results."""
+        started = time.monotonic()
+        samples = super().sample(**kwargs)
+        if self.worker_index:
+            WORK_CLOCK.add(time.monotonic() - started)
+            self.metrics.log_value("work_time", WORK_CLOCK.take(), reduce="item_series")
+        return samples

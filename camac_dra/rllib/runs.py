@@ -28,6 +28,7 @@ from camac_dra.training.distributed.workers import MAX_FAILURES
 from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.training_loop import GRACE_SECONDS, IDLE_SECONDS
+from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
 from camac_dra.utils.errors import ClusterError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import Interrupter
@@ -63,7 +64,7 @@ class RLlibTraining:
         team: the agents and their policy mapping.
         counters: training progress.
         episodes: metrics of the episodes that ended in the last iteration.
-        returns: (1, N) mean return of each agent over recent episodes.
+        returns: (1, N) mean return of each agent over recent episodes; (0, N) if none has just ended.
         rllib: the algorithm, which is another one after a loss.
     """
 
@@ -125,7 +126,8 @@ class RLlibTraining:
             logger.warning("%s", warning)
         self.episodes = _logged_items(runner_results, "measures")
         agent_returns = runner_results.get("agent_episode_returns_mean", {})
-        if agent_returns:
+        self.returns = self.returns[:0]
+        if self.episodes:  # otherwise, RLlib's means are NaN
             self.returns = np.array([[agent_returns.get(agent, 0.0) for agent in self.team.agent_ids]])
         self.counters.iterations += 1
         self.counters.env_steps += int(runner_results.get("num_env_steps_sampled", 0))
@@ -138,7 +140,12 @@ class RLlibTraining:
             for policy, learner_results in result.get("learners", {}).items()
             if policy in self.team.policies
         }
-        return {**result, "learners": learners, CONFLICTS: runner_results.get(CONFLICTS, {})}
+        return {
+            **result,
+            "learners": learners,
+            CONFLICTS: runner_results.get(CONFLICTS, {}) if self.episodes else {},
+            WAITING_SHARE: waiting_share(_logged_items(runner_results, "work_time")),
+        }
 
     def joint_policy(self) -> JointPolicy:
         """Return a snapshot of the current policies for inference."""

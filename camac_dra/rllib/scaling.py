@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from ray.rllib.algorithms.impala import IMPALA
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
@@ -130,7 +131,14 @@ class ObservationScaling(RLlibCallback):
             if not _are_equal(current, self._applied.get(name)):
                 self._moments[name] = RobustMoments.from_running_moments(current)
         changed = set()
-        for runner_moments in algorithm.env_runner_group.foreach_env_runner(_pop_moments):
+        runners = algorithm.env_runner_group
+        # APPO's and IMPALA's runners are in the middle of fragments. Only the first moments are awaited.
+        overlaps = self._applied and isinstance(algorithm, IMPALA) and runners.num_remote_env_runners()
+        if overlaps:
+            reports = runners.foreach_env_runner_async_fetch_ready(_pop_moments, tag="observation_moments")
+        else:
+            reports = runners.foreach_env_runner(_pop_moments)
+        for runner_moments in reports:
             for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):
                     raise TrainingDivergedError(f"policy {name!r}: {sampled}")
@@ -140,7 +148,8 @@ class ObservationScaling(RLlibCallback):
         if changed:
             moments = {name: self._moments[name].without_outliers() for name in changed}
             self._applied |= _on_learners(algorithm, lambda learner: _apply_moments(learner.module, moments))
-            for group in filter(None, (algorithm.env_runner_group, algorithm.eval_env_runner_group)):
+            # Runners that are not awaited get the moments with their next weights.
+            for group in filter(None, (None if overlaps else runners, algorithm.eval_env_runner_group)):
                 group.foreach_env_runner(lambda runner: _apply_moments(runner.module, moments))
 
 

@@ -25,6 +25,7 @@ from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.interface import CentralRollout, LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
+from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
@@ -217,9 +218,9 @@ class ArrayAlgorithm:
     def train(self) -> dict[str, Any]:
         """Run one iteration, and return its metrics.
 
-        The key ``learners`` holds the per-policy metrics, and the key `LAG` holds the off-policy lag. If the
-        iteration was rolled back, lost a worker or found all workers down, the result is empty and the
-        counters are unchanged.
+        The key ``learners`` holds the per-policy metrics, `LAG` the off-policy lag, and `WAITING_SHARE` the
+        workers' waiting time. If the iteration was rolled back, lost a worker or found all workers down, the
+        result is empty and the counters are unchanged.
 
         Raises:
             TrainingDivergedError: a loss, gradient, reward or observation is not finite. The weights,
@@ -248,7 +249,8 @@ class ArrayAlgorithm:
         self._count(fragments)
         if not self._rollout.workers_learn:
             self.send_weights()
-        return {"learners": metrics, LAG: self.off_policy_lag}
+        waiting = waiting_share(fragment.work_time for fragment in fragments)
+        return {"learners": metrics, LAG: self.off_policy_lag, WAITING_SHARE: waiting}
 
     def _interrupted(self) -> bool:
         return self.stopping and seconds_left() <= 0.0

@@ -44,6 +44,7 @@ from camac_dra.training.metrics import (
     training_score,
 )
 from camac_dra.training.persistence.run_directory import RunDirectory
+from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
@@ -360,9 +361,11 @@ class TrainingLoop:
             return
         scalars = {name: value for name, value in row.items() if name not in counters}
         score = training_score(row)
+        waiting = result.get(WAITING_SHARE)
         self._events.add_scalars(
             {f"training/{name}": value for name, value in scalars.items()}
             | {"timing/agent_steps_per_second": rate}
+            | ({} if waiting is None else {f"timing/{WAITING_SHARE}": waiting})
             | ({} if score is None else {TRAINING_REWARD: score})
             | self._record_breakdown(result)
             | conflict_scalars(result),

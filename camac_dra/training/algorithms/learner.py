@@ -13,7 +13,7 @@ from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from functools import reduce
 from pkgutil import resolve_name
 from typing import Any, ClassVar, Generic, Literal, TypeVar
@@ -31,6 +31,7 @@ from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.training.algorithms.peers import Columns, Peers
+from camac_dra.utils.cluster.work_time import WorkTime
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
@@ -85,6 +86,7 @@ class Fragment:
     # centralised critic if those rows can belong to other steps, because an agent was absent.
     team_observations: np.ndarray | None = None
     warnings: tuple[str, ...] = ()  # about the environment, for the main process to log
+    work_time: WorkTime = field(default_factory=WorkTime)  # of a worker, since its previous fragment
 
     @property
     def env_steps(self) -> int:

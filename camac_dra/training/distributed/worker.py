@@ -24,6 +24,7 @@ from camac_dra.training.distributed.sharing import has_owners, make_peers
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
+from camac_dra.utils.cluster.work_time import WORK_CLOCK, WorkTime
 from camac_dra.utils.errors import PeerLostError
 from camac_dra.utils.log_forwarding import LogCollector
 from camac_dra.utils.schema import Config
@@ -55,6 +56,7 @@ class FragmentSummary:
     sampling: State  # after the fragment
     log_records: list[logging.LogRecord]
     seconds: float
+    work_time: WorkTime
 
 
 @dataclass(frozen=True)
@@ -113,6 +115,7 @@ class Worker:
             sampling=tensors_to_arrays(self.runner.get_sampling_state()),
             log_records=self._log.take(),
             seconds=time.monotonic() - started,
+            work_time=fragment.work_time,
         )
 
     def _restore(self, update: Update, counters: Counters) -> None:
@@ -178,9 +181,9 @@ class Worker:
         state = tensors_to_arrays(learner.get_state(owned)) if reports else None
         checksum = 0 if has_owners(learner) else weights_checksum(learner)
         elapsed = time.monotonic() - started
-        return LearningResult(
-            metrics, state, checksum, self._log.take(), elapsed, exchanges=group.take_cost()
-        )
+        exchanges = group.take_cost()
+        WORK_CLOCK.add(elapsed - exchanges.seconds)
+        return LearningResult(metrics, state, checksum, self._log.take(), elapsed, exchanges=exchanges)
 
     @contextmanager
     def _joined(self, membership: Membership) -> Iterator[Group]:

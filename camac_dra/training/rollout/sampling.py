@@ -24,6 +24,7 @@ from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.credit import RewardCredit
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
+from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
 from camac_dra.utils.machine import keep_freed_memory, release_freed_memory
 from camac_dra.utils.schema import Config
@@ -344,6 +345,9 @@ class EnvRunner:
         fragment.worker_index = self.worker_index
         fragment.weights_version = self._updates
         fragment.seconds = time.monotonic() - started
+        if self.worker_index:
+            WORK_CLOCK.add(fragment.seconds)
+            fragment.work_time = WORK_CLOCK.take()
         return fragment
 
     def _check(self, fragment: Fragment) -> None:
