@@ -22,13 +22,15 @@ from ray.rllib.algorithms.ppo import PPO, PPOConfig
 from ray.rllib.connectors.connector_v2 import ConnectorV2
 from ray.rllib.connectors.learner import LearnerConnectorPipeline
 from ray.rllib.core.columns import Columns
+from ray.rllib.env import INPUT_ENV_SINGLE_SPACES
 from ray.rllib.evaluation.postprocessing import Postprocessing
 
+from camac_dra.rllib.critics import Inputs, critic_inputs
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes
+from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.learners import with_synchronization
-from camac_dra.rllib.modules import is_recurrent
+from camac_dra.rllib.modules import NUM_AGENTS, is_centralized, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
 from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor
@@ -69,6 +71,14 @@ class _Arrays(AlgorithmConfig):
         """Return RLlib's model settings, and whether a two-dimensional observation lists entities."""
         rows = is_vectorized(self.env) or getattr(self.env, "shows_rows", False)
         return {"shows_rows": rows, **super().model_config}
+
+    def get_multi_rl_module_spec(self, *, spaces: Any = None, **kwargs: Any) -> Any:
+        """Return the modules' specs, with the number of agents that a centralised critic reads."""
+        spec = super().get_multi_rl_module_spec(spaces=spaces, **kwargs)
+        if INPUT_ENV_SINGLE_SPACES in (spaces or {}):
+            for part in filter(is_centralized, spec.rl_module_specs.values()):
+                part.model_config[NUM_AGENTS] = len(spaces[INPUT_ENV_SINGLE_SPACES][0])
+        return spec
 
     def validate(self) -> None:
         """Reject settings that would have no effect or would leave a learner without data.
@@ -220,6 +230,12 @@ def _common_keys(parts: list[dict[str, Any]]) -> list[str]:
     return [key for key in parts[0] if all(key in part for part in parts)]
 
 
+def _other_columns(episodes: ArrayEpisodes, agents: Any) -> dict[str, np.ndarray]:
+    """Return the columns (T, B, n, ...) of some agents, without their presence and their `critic_inputs`."""
+    left_out = (ACTIVE, Columns.OBS, TEAM)
+    return {name: column[:, :, agents] for name, column in episodes.columns.items() if name not in left_out}
+
+
 class ArraysToBatch(ConnectorV2):
     """Connector that builds PPO's train batch, computing advantages with the learner's networks."""
 
@@ -234,8 +250,8 @@ class ArraysToBatch(ConnectorV2):
 
         If a module has no active agent, all of its rows are kept, but they are masked out of the loss.
         """
-        for name, module in rl_module.items():
-            parts = [self._columns(module.unwrapped(), each, name) for each in _samples_of(name, episodes)]
+        for name in rl_module.keys():  # noqa: SIM118 (not a dict)
+            parts = [self._columns(rl_module, each, name) for each in _samples_of(name, episodes)]
             columns = {key: torch.cat([part[key] for part in parts]) for key in _common_keys(parts)}
             present = columns.pop(Columns.LOSS_MASK)  # (rows,)
             if not present.any():
@@ -249,24 +265,25 @@ class ArraysToBatch(ConnectorV2):
         return batch
 
     @torch.no_grad()
-    def _columns(self, module: Any, episodes: ArrayEpisodes, module_id: str) -> dict[str, torch.Tensor]:
+    def _columns(self, rl_module: Any, episodes: ArrayEpisodes, module_id: str) -> dict[str, torch.Tensor]:
+        module = rl_module[module_id].unwrapped()
         agents, active = episodes.agents_of(module_id)
         weights = module.parameters() if isinstance(module, torch.nn.Module) else iter(())
         device = next(weights, torch.empty(0)).device
-        arrays = {name: column[:, :, agents] for name, column in episodes.columns.items() if name != ACTIVE}
-        observations = as_tensor(arrays.pop(Columns.OBS), device)  # (T + 1, B, n, ...)
-        finals = as_tensor(episodes.finals[:, agents], device)  # (D, n, ...)
+        arrays = _other_columns(episodes, agents)
+        steps, finals = critic_inputs(rl_module, module_id, episodes, agents)
 
-        def values(inputs: torch.Tensor, axes: int) -> np.ndarray:
-            batch_shape = inputs.shape[:axes]
-            if not len(inputs):
+        def values(inputs: Inputs, axes: int) -> np.ndarray:
+            batch_shape = inputs[Columns.OBS].shape[:axes]
+            if not batch_shape[0]:
                 return np.zeros(batch_shape, np.float32)
-            parts = inputs.flatten(0, axes - 1).split(VALUE_BATCH_SIZE)
-            estimates = torch.cat([module.compute_values({Columns.OBS: part}) for part in parts])
+            rows = (as_tensor(column, device).flatten(0, axes - 1) for column in inputs.values())
+            parts = zip(*(column.split(VALUE_BATCH_SIZE) for column in rows), strict=True)
+            estimates = torch.cat([module.compute_values(dict(zip(inputs, p, strict=True))) for p in parts])
             return estimates.reshape(batch_shape).cpu().numpy()
 
         if hasattr(module, "compute_values"):  # a heuristic has no critic
-            estimated = values(observations, 3)
+            estimated = values(steps, 3)
             rewards, terminated = arrays[Columns.REWARDS], arrays[Columns.TERMINATEDS]
             advantages = generalized_advantages(
                 rewards, estimated, values(finals, 2), terminated, episodes.done, active, **self._discounts
@@ -274,9 +291,8 @@ class ArraysToBatch(ConnectorV2):
             arrays[Postprocessing.ADVANTAGES] = advantages
             arrays[Postprocessing.VALUE_TARGETS] = advantages + estimated[:-1]
         arrays[Columns.LOSS_MASK] = active
-        columns = {name: as_tensor(column, device) for name, column in arrays.items()}
-        columns[Columns.OBS] = observations[:-1]
-        return {name: column.flatten(0, 2) for name, column in columns.items()}
+        arrays |= {name: column[:-1] for name, column in steps.items()}
+        return {name: as_tensor(column, device).flatten(0, 2) for name, column in arrays.items()}
 
 
 class ArraysToSequences(ConnectorV2):
@@ -292,31 +308,32 @@ class ArraysToSequences(ConnectorV2):
         """Convert the episodes into a train batch for each RLModule."""
         names = [name for each in episodes for name in each.modules]  # aggregators miss added modules
         for name in dict.fromkeys([*names, *(rl_module.keys() if rl_module is not None else ())]):
-            parts = [self._columns(each, name) for each in _samples_of(name, episodes)]
+            parts = [self._columns(rl_module, each, name) for each in _samples_of(name, episodes)]
             batch[name] = {
                 key: torch.from_numpy(np.concatenate([part[key] for part in parts]))
                 for key in _common_keys(parts)
             }
         return batch
 
-    def _columns(self, episodes: ArrayEpisodes, module_id: str) -> dict[str, np.ndarray]:
+    def _columns(self, rl_module: Any, episodes: ArrayEpisodes, module_id: str) -> dict[str, np.ndarray]:
         agents, active = episodes.agents_of(module_id)
-        next_observations = episodes.columns[Columns.OBS][1:].copy()  # (T, B, N, ...)
-        next_observations[episodes.done] = episodes.finals
         ends = episodes.done.copy()  # (T, B)
         ends[-1] = True
-        columns = dict(episodes.columns)
-        observations = columns.pop(Columns.OBS)[:-1]
-        columns[Columns.LOSS_MASK] = np.ones_like(columns.pop(ACTIVE))
+        columns = _other_columns(episodes, agents) | {Columns.LOSS_MASK: np.ones_like(active)}
         kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, n, 2)
         rows = kept.transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
         def interleave(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
-            pairs = np.stack([steps[:, :, agents], following[:, :, agents]], axis=3)  # (T, B, n, 2, ...)
+            pairs = np.stack([steps, following], axis=3)  # (T, B, n, 2, ...)
             return pairs.transpose(1, 2, 0, *range(3, pairs.ndim))[rows]
 
         flat = {
             name: interleave(column, np.full_like(column, _FILL_VALUES.get(name, 0)))
             for name, column in columns.items()
         }
-        return flat | {Columns.OBS: interleave(observations, next_observations)}
+        inputs, finals = critic_inputs(rl_module, module_id, episodes, agents)
+        for name, column in inputs.items():
+            following = column[1:].copy()
+            following[episodes.done] = finals[name]
+            flat[name] = interleave(column[:-1], following)
+        return flat

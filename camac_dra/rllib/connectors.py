@@ -150,8 +150,13 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
 
     ``scales`` is True if the actor already uses its own scaler. The filter cannot be saved in that case,
     because a checkpoint holds only one scaler per actor. Nor can it be saved if the actor takes one input row
-    per entity.
+    per entity, or pictures.
     """
+    if actor.observation_scaler is None:
+        raise CapabilityError(
+            "MeanStdFilter: cannot be saved in a checkpoint for a network with convolutions, which scale "
+            f"pictures themselves. Train without the filter, or {USE_RLLIB}"
+        )
     if scales:
         raise CapabilityError(
             "MeanStdFilter: cannot be combined with ObservationScaling, because a checkpoint can store only "

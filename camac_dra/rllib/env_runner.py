@@ -34,7 +34,8 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes
+from camac_dra.rllib.critics import has_centralized_critic
+from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.rllib.internals import (
     log_episode,
@@ -47,7 +48,7 @@ from camac_dra.rllib.internals import (
 from camac_dra.rllib.refusals import check_actions, check_module
 from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
 from camac_dra.rllib.third_party import factory_of, is_vectorized
-from camac_dra.training.rollout.credit import RewardCredit
+from camac_dra.training.rollout.credit import RewardCredit, team_column
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -245,7 +246,11 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if self._credit is not None:
             decisions = {name: column for name, column in stacked.items() if name not in outcomes}
             rewards, terminated, active = (stacked[name] for name in outcomes)
+            centralized = any(map(has_centralized_critic, self.module.values()))
+            team = team_column(stacked[Columns.OBS], active, core.present) if centralized else None
+            decisions |= {} if team is None else {TEAM: team}
             self._credit.assign(decisions, rewards, terminated, active, ends, core.present)
+            stacked |= {} if team is None else {TEAM: team[[0, -1]]}
         if by_episode:  # only whole episodes count
             stacked[ACTIVE] &= np.logical_or.accumulate(ends[::-1])[::-1, :, None]
         modules = self._running.modules

@@ -18,6 +18,8 @@ from camac_dra.utils.errors import CapabilityError
 
 ACTIVE = "active"  # column: whether an agent took part in a step
 MASK = "action_mask"  # column, or entry of a Dict observation: which actions are valid
+JOINT = "joint"  # column of a train batch: the scaled features of all agents, for a centralised critic
+TEAM = "team"  # column (2, B, N, N, ...): `Fragment.team_observations`, if a centralised critic needs them
 LOWER_BIDS = "lower_bids"  # column in auctions: the number of following rows that belong to the same conflict
 
 

@@ -34,6 +34,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
+from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
 from camac_dra.models.distributions import MASKED_LOGIT, CategoricalHead
@@ -42,26 +43,40 @@ from camac_dra.models.layers import linear
 from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Auction, Categorical
-from camac_dra.rllib.episodes import LOWER_BIDS, MASK, without_mask
+from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, without_mask
 from camac_dra.rllib.scaling import make_scaler
+from camac_dra.training.algorithms.learner import as_tensor
+from camac_dra.training.algorithms.ppo import centralized_input
 from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.model import ENTITY_MODELS
 
-NETWORK = "network"  # model_config key that holds the settings of the ``model`` section
+# Keys of ``model_config``
+NETWORK = "network"  # the settings of the ``model`` section, except ``convolution``
+CONVOLUTION = "convolution"  # ``model.convolution``
+CRITIC = "critic"  # ``training.critic``
+NUM_AGENTS = "num_agents"  # of the environment; only the configurations with arrays supply it
+PICTURE = "picture"  # a run's `Picture` or None; its environment has scaled the pictures down already
+
 MEMORY = "memory"  # key of a recurrent network's hidden state
 _FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
 
 
-def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
+def network_spec(
+    *, max_seq_len: int = 20, critic: str = "local", convolution: bool | None = None, **model: Any
+) -> RLModuleSpec:
     """Return the spec of a network for RLlib's PPO, APPO, IMPALA, DQN or SAC.
 
     Args:
         max_seq_len: length of the sequences that a recurrent network is trained on, as in RLlib.
+        critic: ``local``, or ``centralized`` for a critic that also reads the features of all agents (MAPPO).
+            The latter needs `PPOArrays`, `APPOArrays` or `IMPALAArrays`.
+        convolution: whether the fully connected network of PPO, APPO or IMPALA first reads pictures with
+            convolutions. If None, it does so with arrays and a ``MultiAgentEnv`` of your own.
         model: network settings from the configuration's ``model`` section, such as ``type``, ``hidden_sizes``
             and ``recurrent_size``. ``type`` is ``attention``, ``gnn``, ``communication``, ``choice``, a
             `BaseModel` subclass, or the dotted path of such a subclass. The subclass may be defined in a
@@ -71,6 +86,9 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     Raises:
         ConfigurationError: a setting is invalid, or configures learning rather than the network.
     """
+    check_one_of("critic", critic, ("local", "centralized"), ConfigurationError)
+    if not isinstance(convolution, bool | None):
+        raise ConfigurationError(f"model.convolution: must be True, False or None, got {convolution!r}")
     if "type" in model:
         model["type"] = _to_portable_type(model["type"])
     config = network_config(model)
@@ -83,6 +101,11 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
             "algorithm through the RLlib configuration class instead. If you omit model.type, the network "
             "uses fully connected layers"
         )
+    if critic == "centralized" and config.model.recurrent_size:
+        raise ConfigurationError(
+            "critic: 'centralized' cannot be combined with recurrent_size in RLlib. Omit one of them, or use "
+            "this project's own trainer"
+        )
     for name in (*training_settings, "target_update_freq", "target_update_rate"):
         if getattr(config.model, name) != getattr(defaults, name):
             raise ConfigurationError(
@@ -93,7 +116,8 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
         as_portable_dict(config)
     except ConfigurationError as error:  # RLlib's own checkpoints can still store it
         warn_once(f"save_policies will not be able to save this network: {error}")
-    return NetworkSpec(model_config={NETWORK: model, "max_seq_len": max_seq_len})
+    settings = {NETWORK: model, CRITIC: critic, CONVOLUTION: convolution, "max_seq_len": max_seq_len}
+    return NetworkSpec(model_config=settings)
 
 
 def _to_portable_type(kind: Any) -> Any:
@@ -114,6 +138,15 @@ def is_recurrent(spec: Any) -> bool:
     """Return whether ``spec`` comes from `network_spec` and describes a recurrent network."""
     settings = getattr(spec, "model_config", None)
     return isinstance(settings, dict) and bool(settings.get(NETWORK, {}).get("recurrent_size"))
+
+
+def is_centralized(spec: Any) -> bool:
+    """Return whether the spec of one or several RLModules asks for a centralised critic."""
+    parts = getattr(spec, "rl_module_specs", None)
+    if isinstance(parts, dict):
+        return any(map(is_centralized, parts.values()))
+    settings = getattr(spec, "model_config", None)
+    return isinstance(settings, dict) and NETWORK in settings and settings.get(CRITIC) == "centralized"
 
 
 def network_config(model: dict[str, Any]) -> Config:
@@ -143,7 +176,27 @@ class NetworkSpec(RLModuleSpec):
             )
         self.module_class = MODULES.get(self.module_class, self.module_class)
         self.catalog_class = _Catalog
-        return super().build()
+        module = super().build()
+        if not self.inference_only:  # RLlib would hide the error of a remote env runner
+            _check_options_are_used(module)
+        return module
+
+
+def _check_options_are_used(module: TorchRLModule) -> None:
+    """Refuse a centralised critic that cannot be trained, and warn about convolutions that were not built."""
+    if is_centralized(module) and not (
+        isinstance(module, NetworkModule) and NUM_AGENTS in module.model_config
+    ):
+        raise CapabilityError(
+            "critic: 'centralized' needs PPOArrays, APPOArrays or IMPALAArrays, whose batches hold the "
+            "observations of all agents. Use one of them, or omit critic. To add such a policy to a running "
+            "algorithm, pass RLModuleSpec.from_module(algorithm.get_module(...))"
+        )
+    if module.model_config.get(CONVOLUTION) and getattr(module, "picture", None) is None:
+        warn_once(
+            "model.convolution: true has no effect here. It needs observations that are pictures, no "
+            "model.type, and PPO, APPO or IMPALA"
+        )
 
 
 class _Catalog:
@@ -162,18 +215,33 @@ class _Catalog:
 # Helpers shared by all modules
 
 
-def _make_team(module: TorchRLModule) -> PolicyMapping:
-    """Return a `PolicyMapping` with one agent, which has the module's observation and action spaces.
-
-    One agent is enough, because all agents of a module have the same spaces.
-    """
-    space = without_mask(module.observation_space)
+def _make_team(module: TorchRLModule, picture: Picture | None) -> PolicyMapping:
+    """Return a `PolicyMapping` whose agents all have the module's observation and action spaces."""
+    shape = tuple(without_mask(module.observation_space).shape)
+    if picture is not None and len(shape) > 1:
+        shape = (picture.size,)
     rows = module.model_config.get("shows_rows", True)
-    return PolicyMapping(("agent",), (SHARED,), (0,), tuple(space.shape), module.action_space, rows=rows)
+    agents = tuple(map(str, range(module.model_config.get(NUM_AGENTS, 1))))
+    return PolicyMapping(
+        agents, (SHARED,), (0,) * len(agents), shape, module.action_space, rows=rows, picture=picture
+    )
 
 
-def _make_actor(module: TorchRLModule, config: Config) -> Actor:
-    actor = make_actor(config, _make_team(module))
+def _find_picture(module: TorchRLModule, config: Config) -> Picture | None:
+    """Return the layout of the pictures that the module is to read with convolutions, if any."""
+    settings = module.model_config
+    if PICTURE in settings:
+        return settings[PICTURE]
+    wanted = settings.get(CONVOLUTION)
+    if wanted is None:  # elsewhere, RLlib's checkpoints of earlier releases must still fit
+        wanted = not settings.get("shows_rows", True)
+    if wanted and config.model.type in _FULLY_CONNECTED_TYPES:
+        return Picture.of(without_mask(module.observation_space))
+    return None
+
+
+def _make_actor(module: TorchRLModule, config: Config, picture: Picture | None = None) -> Actor:
+    actor = make_actor(config, _make_team(module, picture))
     kind = config.model.type
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
         warn_once(
@@ -181,31 +249,40 @@ def _make_actor(module: TorchRLModule, config: Config) -> Actor:
             "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
             "your own environment, only `python -m camac_dra.run` supplies neighbours"
         )
-    actor.observation_scaler = make_scaler(actor.input_shape)
+    if picture is None:  # the encoder scales pictures
+        actor.observation_scaler = make_scaler(actor.input_shape)
     return actor
 
 
-def _split_observations(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return the batch's observations (rows, *shape) and, separately, its boolean action mask (rows, A).
+def _observations(batch: dict[str, Any]) -> torch.Tensor:
+    """Return the batch's observations (rows, *shape) as float32, without their action masks."""
+    return without_mask(batch[Columns.OBS]).float()
 
-    The mask is None if the observations do not include one.
-    """
+
+def _action_masks(batch: dict[str, Any]) -> torch.Tensor | None:
+    """Return the batch's boolean action masks (rows, A), or None if it has none."""
     observations = batch[Columns.OBS]
-    masks = observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
-    return without_mask(observations).float(), masks
+    return observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
 
 
 class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, InferenceOnlyAPI):
     """An RLModule with an actor and a critic, for PPO, APPO and IMPALA.
 
     If the network is recurrent, every column of a batch holds sequences, with shape (rows, T, ...).
+
+    Attributes:
+        picture: the layout of the pictures that its convolutions read, or None if it has none.
+        centralized_critic: whether the critic also reads the batch's `JOINT` column.
     """
 
     def setup(self) -> None:
         """Build the actor and critic as the project's own trainer does."""
         config = network_config(self.model_config[NETWORK])
-        self.actor = _make_actor(self, config)
-        self.critic = make_critic(config, _make_team(self), 1)
+        config = config.with_value("training.critic", self.model_config.get(CRITIC, "local"))
+        self.centralized_critic = config.training.critic == "centralized"
+        self.picture = _find_picture(self, config)
+        self.actor = _make_actor(self, config, self.picture)
+        self.critic = make_critic(config, _make_team(self, self.picture), 1)
         head = self.actor.head
         if isinstance(self.action_space, spaces.Discrete):
             self.action_dist_cls = Categorical
@@ -230,13 +307,25 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
             return outputs
         return outputs | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}}
 
+    def network_inputs(self, observations: torch.Tensor) -> torch.Tensor:
+        """Return observations (..., *shape) as float32, or pictures as (..., picture.size), still uint8."""
+        shape = without_mask(self.observation_space).shape
+        if self.picture is None or observations.dtype != torch.uint8:
+            observations = observations.float()
+        if self.picture is None or len(shape) == 1:
+            return observations
+        small = self.picture.scale_down(observations.reshape(1, -1, *shape).cpu().numpy())
+        return as_tensor(small, observations.device).reshape(
+            *observations.shape[: -len(shape)], small.shape[-1]
+        )
+
     def _embeddings(self, actor: Actor, batch: dict[str, Any]) -> torch.Tensor:
         """Return the tensor that both the actor and the critic take as input.
 
         For a feedforward network, this is the scaled observations (rows, ...). For a recurrent network, it is
         the hidden states (rows, T, M).
         """
-        observations = _split_observations(batch)[0]
+        observations = self.network_inputs(without_mask(batch[Columns.OBS]))
         if not actor.memory_size:
             return actor.scaled(observations)
         x = actor.scaled(observations).unflatten(0, observations.shape[:2]).transpose(0, 1)  # (T, rows, F)
@@ -249,7 +338,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         """Return the action distribution's inputs: (rows, O), or (rows, T, O) for a recurrent network."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
         inputs = actor.from_features(features).t()
-        masks = _split_observations(batch)[1]
+        masks = _action_masks(batch)
         if masks is not None:
             inputs = inputs.masked_fill(~masks.reshape(inputs.shape), MASKED_LOGIT)
         if isinstance(actor.head, CategoricalHead) and actor.head.padded:
@@ -258,7 +347,10 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
 
     def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:
         """Return the value estimates, (rows,) or (rows, T)."""
-        return self.critic(self._embeddings(self.actor, batch) if embeddings is None else embeddings)[..., 0]
+        x = self._embeddings(self.actor, batch) if embeddings is None else embeddings
+        if self.centralized_critic:
+            x = centralized_input(x, batch[JOINT], self.actor.input_shape)
+        return self.critic(x)[..., 0]
 
     def get_non_inference_attributes(self) -> list[str]:
         """Return the names of the attributes that are needed only for learning, not for sampling."""
@@ -347,8 +439,8 @@ class QNetworkModule(DefaultDQNTorchRLModule):
         self.af = nn.Identity()
 
     def _qf_forward_helper(self, batch: dict[str, Any], encoder: Actor, head: Any) -> dict[str, Any]:
-        observations, masks = _split_observations(batch)
-        features = encoder.torso(encoder.scaled(observations))
+        masks = _action_masks(batch)
+        features = encoder.torso(encoder.scaled(_observations(batch)))
         values = encoder.from_features(features).t()  # (rows, A)
         if self.uses_dueling:
             values = head["vf"](features) + values - values.mean(1, keepdim=True)
@@ -399,7 +491,7 @@ class _Policy(nn.Module):
         self.actor = actor
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        return {ENCODER_OUT: self.actor(_split_observations(batch)[0]).t()}
+        return {ENCODER_OUT: self.actor(_observations(batch)).t()}
 
 
 class _Critic(nn.Module):
@@ -413,7 +505,7 @@ class _Critic(nn.Module):
         self.value = ValueNetwork(size, hidden_sizes=layers.hidden_sizes, activation=layers.activation)
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        x = self.scaler(_split_observations(batch)[0].flatten(1))
+        x = self.scaler(_observations(batch).flatten(1))
         return {ENCODER_OUT: self.value(torch.cat([x, batch[Columns.ACTIONS]], dim=1))}
 
 

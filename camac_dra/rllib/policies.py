@@ -11,6 +11,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
+from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
@@ -26,9 +27,11 @@ from camac_dra.rllib.connectors import (
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.modules import (
+    CONVOLUTION,
     MODULES,
     NETWORK,
     BidderModule,
+    NetworkModule,
     QNetworkModule,
     SoftActorCriticModule,
     network_config,
@@ -94,6 +97,9 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     modules = _trained_modules(algorithm, mapping)
     first = next(iter(modules.values()))
     team = replace(_with_policies(environment.team, mapping), rows=first.model_config.get("shows_rows", True))
+    if (picture := _picture(first)) is not None:
+        shape = team.observation_shape
+        team = replace(team, picture=picture, observation_shape=(picture.size,), unflattened_shape=shape)
     weights = {name: _acting_weights(module, team, connectors) for name, module in modules.items()}
     if connectors.scalers:
         pairs = zip(team.agent_ids, mapping, strict=True)
@@ -101,9 +107,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         team = _with_policies(team, list(team.agent_ids))
     problem = environment.problem
     section = _third_party_section(algorithm) if problem is None else problem.model_dump(exclude_unset=True)
-    config = _make_checkpoint_config(
-        section, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
-    )
+    config = _make_checkpoint_config(section, first, scales=bool(connectors.scalers) or _scales(first.actor))
     if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
         config = config.with_value("training.seed", int(algorithm.config.seed))
     steps = algorithm.metrics.peek((ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME), default=0)
@@ -198,6 +202,11 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
             )
         network = module.model_config[NETWORK]
         first = modules[mapping[0]].model_config[NETWORK]
+        if _picture(module) != _picture(modules[mapping[0]]):
+            raise CapabilityError(
+                "rl_module_spec: either all policies in a checkpoint or none must read pictures with "
+                f"convolutions, but {mapping[0]!r} and {name!r} differ. Instead, {USE_RLLIB}"
+            )
         if network_config(network).model != network_config(first).model:
             raise CapabilityError(
                 "rl_module_spec: all policies in a checkpoint must use the same network settings, but "
@@ -209,9 +218,17 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
     return modules
 
 
+def _picture(module: Any) -> Picture | None:
+    return module.picture if isinstance(module, NetworkModule) else None
+
+
 def _with_policies(team: PolicyMapping, mapping: list[str]) -> PolicyMapping:
     names = tuple(dict.fromkeys(mapping))
     return replace(team, policies=names, assignment=tuple(names.index(name) for name in mapping))
+
+
+def _scales(actor: Any) -> bool:
+    return actor.observation_scaler is not None and actor.observation_scaler.scales
 
 
 def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) -> Weights:
@@ -220,7 +237,7 @@ def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) ->
     The weights of the observation scaler are omitted if the actor does not scale its observations.
     """
     actor = module.actor
-    scales = actor.observation_scaler.scales
+    scales = _scales(actor)
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)
     if actor.input_shape != expected or module.action_space != team.action_space:
         raise CapabilityError(
@@ -254,7 +271,7 @@ def _make_checkpoint_config(section: dict[str, Any], module: Any, *, scales: boo
         training |= {"trainer": "rllib", "algorithm": "DQN"}
     if isinstance(module, BidderModule):
         training |= {"trainer": "rllib", "algorithm": AUCTION_PPO}
-    if section.get("factory") is not None:  # the networks got neither ids nor convolutions
-        network["convolution"] = False
+    if section.get("factory") is not None:  # the networks got no ids
+        network[CONVOLUTION] = _picture(module) is not None
         training["agent_ids"] = False
     return build_config({"environment": section, "model": network, "training": training})

@@ -14,7 +14,7 @@ from ray.rllib.utils import force_list
 
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
-from camac_dra.rllib.modules import MODULES
+from camac_dra.rllib.modules import MODULES, is_centralized
 from camac_dra.rllib.third_party import env_creator, is_vectorized
 from camac_dra.utils.errors import CapabilityError
 
@@ -60,6 +60,11 @@ def unsupported_settings(config: AlgorithmConfig) -> Iterator[str]:
     mode = config.gym_env_vectorize_mode
     if str(getattr(mode, "value", mode)).lower() != "sync":
         yield f"gym_env_vectorize_mode: must be 'sync', got {mode!r}. For more processes, add env runners"
+    if config.num_aggregator_actors_per_learner and is_centralized(config.rl_module_spec):
+        yield (
+            "num_aggregator_actors_per_learner: must be 0 with critic 'centralized', whose inputs are scaled "
+            f"by the learner's networks, got {config.num_aggregator_actors_per_learner}"
+        )
     callback_classes = [_callback_class(callback) for callback in force_list(config.callbacks_class)]
     for method in NEVER_CALLED:
         default_hook = getattr(RLlibCallback, method)

@@ -17,7 +17,7 @@ from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.learners import RepeatedBatches
-from camac_dra.rllib.modules import NETWORK, NetworkSpec
+from camac_dra.rllib.modules import CRITIC, NETWORK, PICTURE, NetworkSpec
 from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment, TimedEnvRunner
 from camac_dra.rllib.scaling import ObservationScaling
 from camac_dra.rllib.strict import make_strict, with_mixin
@@ -59,12 +59,14 @@ class _PPOByFragments(PPOArrays):
 
 def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> AlgorithmConfig:
     """Return the RLlib configuration for a run that has completed ``steps_done`` environment steps."""
+    if team.picture is None:  # a resumed run keeps its network, and earlier releases built no convolutions
+        run = run.with_value("model.convolution", False)
     model = run.model
     training = run.training
     policy_by_agent = {
         agent: team.policies[index] for agent, index in zip(team.agent_ids, team.assignment, strict=True)
     }
-    network = model.model_dump(exclude_defaults=True, exclude=set(_TRAINING_SETTINGS))
+    network = model.model_dump(exclude_defaults=True, exclude={*_TRAINING_SETTINGS, "convolution"})
     if model.type in RLLIB_TYPES.values():
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
@@ -86,6 +88,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         policies=set(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[agent]
     )
     settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
+    settings |= {CRITIC: training.critic, PICTURE: team.picture}
     config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
     config.callbacks(callbacks)
     make_strict(config)

@@ -186,20 +186,21 @@ def _are_equal(moments: RunningMoments, other: RunningMoments | None) -> bool:
 def _get_actors(module: MultiRLModule) -> dict[str, Any]:
     """Return the actor network of each policy that was built with `network_spec`, keyed by module id.
 
-    Other policies are skipped. Raise `CapabilityError` if no policy was built with `network_spec`.
+    Other policies are skipped, as are those with convolutions, which scale pictures themselves. Raise
+    `CapabilityError` if no policy was built with `network_spec`.
     """
     networks = {name: network.unwrapped() for name, network in module.items()}
-    actors = {name: network.actor for name, network in networks.items() if _has_scaler(network)}
+    actors = {name: network.actor for name, network in networks.items() if _has_actor(network)}
     if not actors:
         first = next(iter(networks.values()))
         raise CapabilityError(
             "callbacks: ObservationScaling requires networks built with network_spec, got a "
             f"{type(first).__name__}"
         )
-    return actors
+    return {name: actor for name, actor in actors.items() if actor.observation_scaler is not None}
 
 
-def _has_scaler(network: Any) -> bool:
+def _has_actor(network: Any) -> bool:
     return isinstance(getattr(network, "actor", None), Actor)
 
 

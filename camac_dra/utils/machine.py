@@ -118,6 +118,7 @@ def provenance() -> dict[str, Any]:
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "command": shlex.join([sys.executable, *sys.argv]),
+        "version": __version__,  # recorded since 0.3.0
         "commit": package_commit(),
         "python": platform.python_version(),
         "packages": dict(_package_versions()),

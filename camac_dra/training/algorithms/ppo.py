@@ -109,7 +109,7 @@ class ActorCritic(Actor):
         the N agents, it holds the F scaled features that describe that agent.
         """
         if joint is not None:
-            x = torch.cat([self_features(x, self.input_shape), joint], dim=1)
+            x = centralized_input(x, joint, self.input_shape)
         outputs = self.value(x)
         return outputs if self.head.by_component else outputs[:, 0]
 
@@ -120,6 +120,11 @@ def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor
     The observations ``x`` have the shape (..., *input_shape).
     """
     return x[..., 0, :-1] if len(input_shape) == 2 else x
+
+
+def centralized_input(x: torch.Tensor, joint: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
+    """Return a centralised critic's input: an agent's `self_features`, then ``joint`` (rows, N * F)."""
+    return torch.cat([self_features(x, input_shape), joint], dim=1)
 
 
 class PPO(Learner[ActorCritic]):

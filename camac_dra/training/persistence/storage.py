@@ -20,16 +20,19 @@ from camac_dra.models.checkpoints import (
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
+    PROVENANCE,
     RunDirectory,
     check_name,
     check_same_settings,
     comparable_settings,
+    parse_sessions,
     recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
@@ -73,14 +76,13 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
         CheckpointError: another process is using the run, or has taken it over.
     """
     data = data_digests(config)  # a file's path differs between machines and jobs
-    settings = comparable_settings(config, SESSION_SETTINGS)
-    identity = json.dumps(replaced(settings, data), sort_keys=True)
-    digest = hashlib.sha256(identity.encode()).hexdigest()
-    name = check_name(config.training.name or f"run_{digest[:10]}")
+    if is_url(storage):
+        check_no_credentials(storage, "--storage")
+    config = _with_critic_of_earlier_release(config, storage, data)
+    name = _run_name(config, data)
     url = None
     parent = Path(persistent_output_path(storage))
     if is_url(storage):
-        check_no_credentials(storage, "--storage")
         url = url_below(storage, name)
         parent = working_copy(storage, config.training.output_dir)
         # While the store's latest checkpoint is being replaced, another one must remain.
@@ -93,6 +95,35 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
             changes = _changed_settings(config, parent / name, moved)
             _relocate(parent / name, moved, data)
         yield StoredRun(config, changes, url)
+
+
+def _run_name(config: Config, data: Mapping[str, str]) -> str:
+    identity = json.dumps(replaced(comparable_settings(config, SESSION_SETTINGS), data), sort_keys=True)
+    return check_name(config.training.name or f"run_{hashlib.sha256(identity.encode()).hexdigest()[:10]}")
+
+
+def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[str, str]) -> Config:
+    """Return the configuration with a local critic if ``storage`` holds its run from before 0.3.0.
+
+    RLlib's trainer then replaced a centralised critic with a local one, and the run was named accordingly.
+    """
+    if (config.training.trainer, config.training.critic) != ("rllib", "centralized"):
+        return config
+    earlier = config.with_value("training.critic", "local")
+    name = _run_name(earlier, data)
+    location = storage if is_url(storage) else str(Path(persistent_output_path(storage)).absolute())
+    try:
+        with closing(Store(location)) as store:
+            sessions = parse_sessions(store.read(f"{name}/{PROVENANCE}") or b"")
+    except (OSError, ValueError):  # reported when the run's folder is opened
+        return config
+    if not sessions or "version" in sessions[0]:
+        return config
+    warn_once(
+        f"training.critic: the run {name} keeps the local critic that an earlier release gave it. For a "
+        "centralised one, choose a new training.name"
+    )
+    return earlier
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:

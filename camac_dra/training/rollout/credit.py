@@ -172,6 +172,17 @@ class RewardCredit:
         self._accounts = _Accounts(**state)
 
 
+def team_column(observations: np.ndarray, active: np.ndarray, present: np.ndarray) -> np.ndarray | None:
+    """Return all ``observations`` (T + 1, B, N, ...) once for each agent, as (T + 1, B, N, N, ...).
+
+    As a column of `RewardCredit.assign`, it keeps a held action together with what the team observed then.
+    The result is None if no agent was absent, so that no action moves.
+    """
+    if active.all() and present.all():
+        return None
+    return observations[:, :, None].repeat(active.shape[2], axis=2)
+
+
 def _is_unanimous(flags: np.ndarray) -> bool:
     """Return whether ``flags`` (..., N) are the same for all agents."""
     return bool((flags == flags[..., :1]).all())

@@ -22,7 +22,7 @@ from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner
 from camac_dra.training.metrics import Counters
-from camac_dra.training.rollout.credit import RewardCredit
+from camac_dra.training.rollout.credit import RewardCredit, team_column
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
 from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
@@ -208,15 +208,18 @@ def _assign_rewards(
         columns["masks"] = fragment.masks
     if memories:
         columns["memory"] = np.stack(memories)
-    if centralized_critic and not (fragment.active.all() and fragment.present.all()):
-        columns["team"] = fragment.observations[:, :, None].repeat(fragment.active.shape[2], axis=2)
+    team = (
+        team_column(fragment.observations, fragment.active, fragment.present) if centralized_critic else None
+    )
+    if team is not None:
+        columns["team"] = team
     fragment.discounts = credit.assign(
         columns, fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.present
     )
     if memories:
         fragment.memory = columns["memory"][0].copy()
-    if "team" in columns:
-        fragment.team_observations = columns["team"][[0, -1]]
+    if team is not None:
+        fragment.team_observations = team[[0, -1]]
 
 
 def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:

@@ -131,9 +131,13 @@ class Config(Section):
     @property
     def reads_pictures(self) -> bool:
         """Whether a convolutional network reads the observations if they are pictures."""
-        applies = self.environment.factory is not None and self.training.trainer == "own"
         supported = self.model.type in algorithms_with("convolutions")
-        return applies and supported and self.model.convolution is not False
+        return self.environment.factory is not None and supported and self.model.convolution is not False
+
+    @property
+    def rllib_recurrent_size(self) -> int | None:
+        """``model.recurrent_size`` with RLlib's trainer, which then keeps agents' steps apart, or None."""
+        return self.model.recurrent_size if self.training.trainer == "rllib" else None
 
     def held_out(self) -> Config:
         """Return a copy of this configuration with the held-out environment that is used for evaluation."""
@@ -278,6 +282,8 @@ class Config(Section):
 
     def without_effect(self, path: str, governor: str) -> str:
         """Return the message that the setting at ``path`` has no effect, given the one at ``governor``."""
+        if governor == "rllib_recurrent_size":
+            return f"{self.without_effect(path, 'model.recurrent_size')} and training.trainer 'rllib'"
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
         if governor == "learns":

@@ -71,7 +71,6 @@ class ModelConfig(Section):
         "If null, a new run does so, and a resumed run keeps its network. If false, or with evolution or a "
         "custom network, pictures are treated like other observations.",
         If.FACTORY,
-        If.OWN_TRAINER,
     )
     body: Text | None = setting(
         None,

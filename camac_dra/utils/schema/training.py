@@ -211,8 +211,8 @@ class TrainingConfig(Section):
         "local",
         "Choose whether the value function sees only the agent's observation (local) or also the features "
         "of all agents (centralized). The critic is used only in training.",
-        If.OWN_TRAINER,
         If.ADVANTAGES,
+        If.TEAM_IN_BATCH,
     )
     deferral_price: NonNegative | None = setting(
         None,
