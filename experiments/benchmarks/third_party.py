@@ -3,9 +3,9 @@
     pip install lbforaging rware vmas 'mpe2>=1.1,<1.2'
     python experiments/benchmarks/third_party.py [--only foraging_ppo ...] [--benchmarl PYTHON]
 
-Each task trains the configuration of its name in rllib_configs/, in a new process for each seed. The best
-checkpoint then plays new episodes. A run's result is kept in --output as soon as it ends, so the same command
-continues a stopped one.
+Each task trains a configuration in rllib_configs/, in a new process for each seed. The best checkpoint then
+plays new episodes. A run's result is kept in --output as soon as it ends, so the same command continues a
+stopped one.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
@@ -32,6 +32,7 @@ from scipy import stats
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.evaluation.competition import find_sides, play_sides
 from camac_dra.training.evaluation.foreign import BatchPolicy, RandomPolicy, run_policy
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.schema import Config
@@ -55,12 +56,20 @@ class Task:
     test_episodes: int = 1000
     per_agent: bool = False  # whether the score is the mean return of an agent, not that of the team
     sign: float = 1  # -1 if a lower score is better
+    config: str | None = None  # the configuration's name, unless it is the task's
+    overrides: dict[str, Any] = field(default_factory=dict)
 
 
 TASKS = {
     "foraging_ppo": Task("IPPO and MAPPO 1.00 in 20 M steps, v1 [1]", 0.95),
     "foraging_qmix": Task("QMIX 0.96 ± 0.07 in 2 M steps, v1 [1]", 0.9),
     "speaker_listener": Task("QMIX -25.7 and MAPPO -16.3 at 2 M steps, v3 [2]", -25.0),
+    "speaker_listener_rllib": Task(
+        "as above", -25.0, config="speaker_listener", overrides={"training.trainer": "rllib"}
+    ),
+    "speaker_listener_rllib_local": Task(
+        "–", config="speaker_listener", overrides={"training.trainer": "rllib", "training.critic": "local"}
+    ),
     "penalty_game": Task("250 in 2.5 M steps [1]", 250.0, test_episodes=100),
     "vmas_navigation": Task("none found; see BenchMARL's row", per_agent=True),
     "rware": Task("IPPO 20.2 ± 1.8 in 40 M steps, v1 [1]", max_gb=4, test_episodes=64),
@@ -89,9 +98,12 @@ def run_task(name: str, config: Config, quick: bool, path: Path) -> None:
         started = time.process_time()
         policy, run = train(config.with_value("training.output_dir", folder))
         cpu_seconds = time.process_time() - started
+    untrained = with_starting_weights(policy)
+    assert untrained is not None
     result = {
         **score(policy, config, task, episodes),
         "random": score(RandomPolicy(), config, task, min(episodes, 200))["score"],
+        "untrained": score(untrained, config, task, min(episodes, 200))["score"],
         "steps": run["env_steps"],
         "cpu_seconds": cpu_seconds,
         "peak_bytes": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -178,7 +190,8 @@ def run_missing(args: argparse.Namespace, folder: Path) -> dict[str, list[Result
         pending = []
         for name in args.only:
             for seed in seeds:
-                config = build_config(name, {"training.seed": seed, **(QUICK if args.quick else {})})
+                settings = {**TASKS[name].overrides, "training.seed": seed, **(QUICK if args.quick else {})}
+                config = build_config(TASKS[name].config or name, settings)
                 digest = hashlib.sha256(as_yaml(config).encode()).hexdigest()[:8]  # new settings, new run
                 path = folder / f"{name}_{seed}_{digest}.json"
                 paths.setdefault(name, []).append(path)
@@ -218,6 +231,9 @@ def main() -> None:
     print(f"| {' | '.join(HEADINGS)} |\n{'|---' * len(HEADINGS)}|")
     for name, runs in results.items():
         print(table_row(name, runs, TASKS.get(name, Task("–"))))
+    for name, runs in results.items():
+        if untrained := [f"{run['untrained']:.3g}" for run in runs if "untrained" in run]:
+            print(f"{name}, untrained: {', '.join(untrained)}")
     for run in results.get("tictactoe", ()):
         print(
             "tictactoe, won by side:", ", ".join(f"{side} {share:.1%}" for side, share in run["won"].items())
