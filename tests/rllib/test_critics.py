@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -115,6 +116,28 @@ def test_critic_has_the_inputs_and_targets_of_our_own(rota: list[str], sharing: 
                 steps = sequences[name][JOINT][sequences[name][Columns.LOSS_MASK]]
                 assert sorted(steps.tolist()) == sorted(expected["joint"].tolist())
     own.stop()
+
+
+def test_each_agent_is_scaled_by_its_policy_of_that_episode() -> None:
+    opponents = itertools.cycle("aab")
+    config = PPOArrays().environment(Secret).env_runners(num_env_runners=0, num_envs_per_env_runner=2)
+    config.multi_agent(
+        policies={"main", "a", "b"},
+        policy_mapping_fn=lambda agent, *_, **__: next(opponents) if agent else "main",
+    )
+    config.rl_module(rl_module_spec=network_spec(hidden_sizes=[8], critic="centralized"))
+    means = {"main": 1.0, "a": 3.0, "b": 6.0}
+    with sampling(config) as (runner, modules):
+        for name, mean in means.items():
+            modules[name].actor.observation_scaler.set_moments(
+                RunningMoments(1.0, np.full(1, mean), np.ones(1))
+            )
+        batches = ArraysToBatch(0.9, 0.9)(
+            rl_module=modules, batch={}, episodes=runner.sample(num_timesteps=12)
+        )
+    for name in "ab":
+        own, other = batches[name][Columns.OBS][:, 0], batches[name][Columns.REWARDS]
+        torch.testing.assert_close(batches[name][JOINT], torch.stack([other - 1.0, own - means[name]], dim=1))
 
 
 @pytest.mark.slow
