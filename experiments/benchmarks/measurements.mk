@@ -19,7 +19,7 @@ BENCHMARL ?=
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := job_shop third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling days miscounts eviction namespaces cgroups
+alone := job_shop third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
 
 job_shop := job_shop.py --output $(OUT)/job_shop
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
@@ -56,6 +56,7 @@ plan_price := whole_jobs.py --holding $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py
 scaling := scaling.py
+many_workers := many_workers.py
 time_to_report := time_to_report.py
 time_to_quality := time_to_quality.py
 learner := learner.py

@@ -1,4 +1,4 @@
-"""Compare training with two workers and without workers, and extrapolate the speedup to 512 cores.
+"""Compare training with two workers and without workers.
 
 Run it with ``python experiments/benchmarks/scaling.py [--only PROBLEM] [--quick] [--json FILE]`` on two idle
 cores. Both settings train for the same number of steps, in iterations of the same size. The final policies
@@ -7,15 +7,6 @@ turns by iteration, so that a change in the machine's speed affects them equally
 
 The ceiling is the speedup of two independent trainings of half size that run at once. It shows what is left
 after the work that cannot be divided, and after the cores' competition for caches and memory.
-
-The extrapolation splits an iteration into three measured parts, and slows the first two down by as much as
-a second process does:
-
-- ``fixed``: the work that does not shrink with a worker's share, from iterations of full and of half size.
-- ``divisible``: the rest of a full iteration.
-- ``overhead``: the time by which two workers exceed those independent trainings, for exchanges and waiting.
-
-With P workers, the overhead is multiplied by between log2(P), as in a tree, and P - 1, as in a ring.
 """
 
 from __future__ import annotations
@@ -34,7 +25,7 @@ from typing import Any
 
 import numpy as np
 import ray
-from scipy import stats
+from _intervals import with_interval
 
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
@@ -46,7 +37,6 @@ from camac_dra.utils.schema import Config
 TARGET = 1.5
 SEEDS = 3
 PAIR_TIMEOUT = 600.0
-CORES = (8, 64, 512)
 THOUSAND_AGENTS = {
     "environment.num_agents": 1000,
     "environment.topology": "ring",
@@ -146,11 +136,10 @@ def half_size(config: Config) -> Config:
 
 
 def measure_seed(config: Config, *, quick: bool) -> dict[str, list[Run]]:
-    """Return one seed's runs: without workers, with two, at half size, and a pair at half size."""
+    """Return one seed's runs: without workers, with two, and a pair at half size."""
     trainings = {
         "none": TimedTraining(config),
         "two": TimedTraining(config.with_value("training.num_workers", 2)),
-        "half": TimedTraining(half_size(config)),
     }
     pair: list[Any] = [ray.remote(num_cpus=0)(TimedTraining).remote(half_size(config)) for _ in range(2)]
     ray.get([each.is_complete.remote() for each in pair], timeout=PAIR_TIMEOUT)  # waits for their start
@@ -180,23 +169,6 @@ def mean_iteration(runs: list[Run]) -> float:
     return float(np.mean([run.iteration for run in runs]))
 
 
-def extrapolate(runs: dict[str, list[Run]], workers: int, *, growing: bool) -> tuple[float, float]:
-    """Return the range of the speedup in steps per second. If ``growing``, each worker has a full share."""
-    full, two, half, pair = (mean_iteration(runs[key]) for key in ("none", "two", "half", "pair"))
-    fixed = max(2.0 * half - full, 0.0)
-    competition = max(pair / half, 1.0)
-    work = competition * (full if growing else fixed + (full - fixed) / workers)
-    overheads = max(two - pair, 0.0) * np.array([workers - 1, math.log2(workers)])
-    low, high = (workers if growing else 1) * full / (work + overheads)
-    return float(low), float(high)
-
-
-def with_interval(values: list[float], digits: int) -> str:
-    """Format the mean of ``values`` with its 95 % Student's t interval."""
-    margin = stats.t.ppf(0.975, len(values) - 1) * stats.sem(values) if len(values) > 1 else math.nan
-    return f"{np.mean(values):.{digits}f} ± {margin:.{digits}f}"
-
-
 def report(problem: str, runs: dict[str, list[Run]], *, quick: bool) -> None:
     """Print a problem's measured and computed figures."""
     pairs = list(zip(runs["none"], runs["two"], strict=True))
@@ -211,9 +183,6 @@ def report(problem: str, runs: dict[str, list[Run]], *, quick: bool) -> None:
         total = np.mean([run.startup + (run.iterations - 1) * run.iteration for run in runs[key]])
         score = with_interval([run.score for run in runs[key]], 1)
         print(f"  {key:4} workers: score {score} after {total:.1f} s, including the workers' start")
-    for growing, label in ((False, "same iterations"), (True, "growing iterations")):
-        ranges = ("{}: {:.1f} to {:.1f}".format(n, *extrapolate(runs, n, growing=growing)) for n in CORES)
-        print(f"  computed for {label}, by cores:", "; ".join(ranges), flush=True)
 
 
 def main() -> None:

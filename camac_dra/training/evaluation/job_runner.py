@@ -17,6 +17,7 @@ import ray
 from camac_dra.environment.foreign.instance import preserved_shared_generators
 from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.training.global_generators import preserved_global_generators
+from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import TimeLimit, time_limit
 
@@ -59,6 +60,8 @@ def run_in_worker(actor: object, function: bytes, arguments: tuple[Any, ...], se
         return Outcome(error)
     except (Exception, SystemExit) as error:  # noqa: BLE001 (the main process runs the job again, and raises)
         return Outcome(failure=f"{type(error).__name__}: {error}")
+    finally:
+        WORK_CLOCK.add(time.monotonic() - started)
     return Outcome(result, None, [record.getMessage() for record in records], time.monotonic() - started)
 
 
