@@ -41,6 +41,18 @@ training:
   evaluation_interval: 5
   evaluation_episodes: 40
 
+rllib:  # with --training.trainer rllib, which has no evolution
+  model: {type: actor_critic, learning_rate: 0.2, gamma: 1.0}
+  training:
+    algorithm: AuctionPPO
+    num_episodes: 768
+    total_envs: 64
+    batch_size: 8192
+    num_epochs: 1
+    entropy_coeff: 0.0
+    evaluation_interval: 3
+    spread: null
+
 sizes:
   full:  # the published cluster
     environment:
@@ -50,8 +62,11 @@ sizes:
     # The short training above is tuned for the small cluster only.
     model: {learning_rate: 0.1}
     training: {num_episodes: 7680, total_envs: 256, evaluation_interval: 10}
+    rllib:  # an episode has millions of bids, which are all kept until it ends. Better train small, and evaluate here
+      training: {num_episodes: 96, total_envs: 2, rollouts_per_problem: 2, batch_size: 262144}
   # Hosts learn the value of winning a pod, which is nearly as good. `spread` applies only to evolution, so it
   # is reset to its default.
   auction:
     model: {type: auction, hidden_sizes: [32], learning_rate: 0.001, gamma: 1.0}
     training: {num_episodes: 1280, total_envs: 128, gae_lambda: 1.0, spread: 0.1, evaluation_interval: 10}
+    rllib: null  # only this project's trainer has this algorithm

@@ -55,6 +55,18 @@ training:
   evaluation_interval: 5
   evaluation_episodes: 20
 
+rllib:  # with --training.trainer rllib, which has no evolution
+  environment: {action_type: priority}
+  model: {type: actor_critic, learning_rate: 0.2, gamma: 1.0}
+  training:
+    algorithm: AuctionPPO
+    num_episodes: 5120
+    total_envs: 128
+    batch_size: 4096
+    num_epochs: 1
+    entropy_coeff: 0.0
+    spread: null
+
 sizes:
   full:  # la21 to la40, which have up to 30 orders and 15 machines
     environment:
@@ -73,3 +85,5 @@ sizes:
     # The short training above is tuned for the small shop only.
     model: {learning_rate: 0.1}
     training: {num_episodes: 20480, evaluation_interval: 10}
+    rllib:
+      training: {num_episodes: 10240, batch_size: 16384}

@@ -48,6 +48,23 @@ training:
   evaluation_interval: 15
   evaluation_episodes: 64
 
+rllib:  # with --training.trainer rllib, which has no evolution
+  environment:
+    credit: team  # an order affects the other stages only later, which marginal credit does not see
+    dynamics: {options: {terminates: true}}  # stock is worthless after the last period
+  model: {type: actor_critic, hidden_sizes: [32, 32], learning_rate: 0.01, gamma: 1.0}
+  training:
+    num_episodes: 25600
+    total_envs: 128
+    fragment_length: 30
+    batch_size: 2048
+    gae_lambda: 1.0  # a stage's critic does not see the other stages
+    entropy_coeff: 0.0
+    normalize_observations: true
+    evaluation_interval: 10
+    population: null
+    spread: null
+
 sizes:
   backlog:  # InvManagement-v0: unmet demand is backlogged
     environment: {dynamics: {options: {lost_sales: false}}}

@@ -18,6 +18,7 @@ from camac_dra.utils.errors import ConfigurationError
 if TYPE_CHECKING:
     from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 
 def prepare_session(*, quiet: bool) -> Display:
@@ -96,6 +97,8 @@ def resolve_checkpoint_and_config(
     def load_config(settings: dict[str, Any]) -> Config:
         if uses_stored_config(args):
             return saved_config(text, name, settings, trust=args.trust)
+        if not changed_overrides(text, name, {"training.algorithm": AUCTION_PPO}):
+            settings = {"environment.action_type": "priority", **settings}  # keep the actions of training
         return build_config(args.config, settings, args.size)
 
     config = load_config(overrides)

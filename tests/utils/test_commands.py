@@ -73,7 +73,8 @@ def test_schema_is_written_to_the_screen_or_a_file(
     text = capsys.readouterr().out
     assert path.read_text() == text
     schema = json.loads(text)
-    assert set(schema["properties"]) == {"about", "environment", "model", "training", "coordination", "sizes"}
+    sections = {"environment", "model", "training", "coordination"}
+    assert set(schema["properties"]) == {"about", "sizes", "rllib", *sections}
     assert schema["additionalProperties"] is False
 
 

@@ -27,7 +27,7 @@ from camac_dra.utils.config.config_loader import (
     import_path,
     with_placeholders,
 )
-from camac_dra.utils.config.validation import checked
+from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.schema import Config
 
 TWO_LEVELS = st.dictionaries(
@@ -175,6 +175,44 @@ def test_size_preset_applies_its_overrides(tmp_path: Path) -> None:
         build_config(file, size="huge")
     with pytest.raises(ConfigurationError, match=r"num_agents.*got -1 \(line 7\)"):
         build_config(file, size="wrong")
+
+
+RLLIB = {"training.trainer": "rllib"}
+
+
+def test_rllib_section_applies_after_the_size_and_before_the_overrides(tmp_path: Path) -> None:
+    file = tmp_path / "problem.yaml"
+    file.write_text(
+        "training: {seed: 1, batch_size: 1, num_episodes: 1, total_envs: 1}\n"
+        "rllib: {training: {batch_size: 3, num_episodes: 3, total_envs: 3}}\n"
+        "sizes:\n"
+        "  full:\n"
+        "    training: {seed: 2, batch_size: 2}\n"
+        "    rllib: {training: {num_episodes: 4, total_envs: 4}}\n"
+        "  plain: {rllib: null}\n"
+        "  chosen: {training: {trainer: rllib}}\n"
+        "  wrong: {rllib: {training: {seed: -1}}}\n"
+        "  scalar: {rllib: 3}\n"
+    )
+
+    def values(overrides: dict[str, Any], size: str | None = None) -> tuple[int | None, ...]:
+        training = build_config(file, overrides, size).training
+        return training.seed, training.batch_size, training.num_episodes, training.total_envs
+
+    assert values({}) == values(RLLIB, "plain") == values({"training.trainer": "own"}, "chosen") == (1,) * 4
+    assert values(RLLIB) == values({}, "chosen") == values(RLLIB | {"model.type": "gnn"}) == (1, 3, 3, 3)
+    assert values(RLLIB | {"training.total_envs": 5}, "full") == (2, 3, 4, 5)
+    with pytest.raises(ConfigurationError, match=r"training\.seed: .*got -1 \(line 9\)"):
+        values(RLLIB, "wrong")
+    with pytest.raises(ConfigurationError, match=r"rllib: must be a mapping of sections, got 3 \(line 10\)"):
+        values({}, "scalar")
+
+
+def test_rllib_section_for_another_model_is_skipped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+    warn_once.cache_clear()
+    config = build_config("cloud", RLLIB | {"model.type": "actor_critic"})
+    assert (config.training.algorithm, config.training.num_episodes) == ("PPO", 1920)
+    assert "has no effect, because you chose model.type" in caplog.text
 
 
 def test_built_in_configurations_load_by_name(root: Path, tmp_path: Path) -> None:

@@ -221,6 +221,11 @@ class SupplyChain(Dynamics):
         discount: Annotated[float, Field(gt=0, le=1)] = Field(
             0.97, description="Discount revenue and costs by this factor per period."
         )
+        terminates: bool = Field(
+            False,
+            description="Terminate the agents after the last period. If false, the episode is truncated, so "
+            "a critic expects profit beyond it.",
+        )
 
     heuristics = (OrderWhatWasSold, Newsvendor, BaseStock, RunOut, RollingOrderPlan)
     num_features = 6
@@ -337,7 +342,9 @@ class SupplyChain(Dynamics):
             np.stack([demand, sold, missing * settings.lost_sales]) * settings.price * money_value
         )
         demanded, served, lost = money
-        return after, Outcome(demanded, served, (cost * money_value[:, None])[..., None], lost)
+        ended = np.zeros(sent.shape, bool)
+        ended[after["period"] >= self.episode_length] = settings.terminates
+        return after, Outcome(demanded, served, (cost * money_value[:, None])[..., None], lost, ended)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the profit, the fill rate and the bullwhip ratio.

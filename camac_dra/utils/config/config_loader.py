@@ -15,7 +15,7 @@ from typing import Any, NoReturn
 
 from camac_dra.utils.config.config_file import SHIPPED, Origin, dump_yaml, read_config_file
 from camac_dra.utils.config.loaded_config import LoadedConfig
-from camac_dra.utils.config.validation import checked, plain, shown, validated
+from camac_dra.utils.config.validation import checked, invalid, plain, shown, validated, warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
@@ -107,11 +107,14 @@ def build_config(
         size: the name of a preset in the configuration's ``sizes`` section. The preset's settings override
             the rest of the configuration. If None, no preset is applied.
 
+    If RLlib trains, the configuration's ``rllib`` section is applied after the preset and before the
+    overrides.
+
     Raises:
         ConfigurationError: the file cannot be read or is malformed, or settings are wrong. The message lists
             every wrong setting with its file and line.
     """
-    data, origin = _read(source, size)
+    data, origin = _read(source, size, overrides)
     if isinstance(data, Config) and overrides:
         data = as_dict(data)
     if overrides:
@@ -130,11 +133,14 @@ def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
             merged[key] = copy.deepcopy(value)
 
 
-def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
+def _read(
+    source: Source, size: str | None = None, overrides: Mapping[str, Any] | None = None
+) -> tuple[Any, Origin]:
     """Read a configuration from a file, a built-in name or a dict, without validating its settings.
 
     Returns the settings and their `Origin`, which records the file and lines that they came from. If
-    ``source`` is already a ``Config``, that object is returned in place of the settings.
+    ``source`` is already a ``Config``, that object is returned in place of the settings. The ``overrides``
+    are not applied, but may select the trainer.
     """
     data = source
     origin = Origin()
@@ -147,7 +153,7 @@ def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
         return data, origin
     if "about" in data:
         checked(About, data["about"], "about", origin)
-    return _apply_size(data, origin, size)
+    return _apply_rllib_section(*_apply_size(data, origin, size), overrides or {})
 
 
 def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
@@ -168,13 +174,47 @@ def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tu
             f"--size: must be a name from the `sizes` section of {origin.name or 'the --config file'}, got "
             f"{size!r}. Available sizes: {known}"
         )
-    prefix = f"sizes.{size}."
-    size_places = {
-        path.removeprefix(prefix): place for path, place in origin.places.items() if path.startswith(prefix)
+    return _overlaid(unsized, origin, f"sizes.{size}", sizes[size])
+
+
+def _apply_rllib_section(
+    data: dict[str, Any], origin: Origin, overrides: Mapping[str, Any]
+) -> tuple[dict[str, Any], Origin]:
+    """Remove the ``rllib`` section, and apply it if RLlib trains.
+
+    A section that sets ``model.type`` is tuned for that model, so it is skipped if the ``overrides`` set one.
+    """
+    section = data.pop("rllib", None)
+    if section is None:
+        return data, origin
+    if not isinstance(section, Mapping):
+        raise invalid({"rllib": f"must be a mapping of sections, got {shown(section)}"}, origin)
+    if _raw_value(apply_overrides(data, overrides), "training", "trainer") != "rllib":
+        return data, origin
+    if _raw_value(section, "model", "type") and overrides.keys() & {"model", "model.type"}:
+        warn_once(
+            f"rllib: this section of {origin.name or 'the configuration'} has no effect, because you chose "
+            "model.type yourself. Omit model.type to train with the section's settings"
+        )
+        return data, origin
+    return _overlaid(data, origin, "rllib", section)
+
+
+def _raw_value(data: Mapping[str, Any], section: str, name: str) -> Any:
+    """Return a setting of unvalidated ``data``, or None."""
+    values = data.get(section)
+    return values.get(name) if isinstance(values, Mapping) else None
+
+
+def _overlaid(
+    data: Mapping[str, Any], origin: Origin, path: str, preset: Mapping[str, Any]
+) -> tuple[dict[str, Any], Origin]:
+    """Merge the ``preset``, which stands at ``path`` in the file, into ``data`` and its `Origin`."""
+    prefix = f"{path}."
+    places = {
+        name.removeprefix(prefix): place for name, place in origin.places.items() if name.startswith(prefix)
     }
-    return ConfigLoader.merge_configs(unsized, sizes[size]), Origin(
-        origin.name, {**origin.places, **size_places}
-    )
+    return ConfigLoader.merge_configs(data, preset), Origin(origin.name, {**origin.places, **places})
 
 
 def scenarios() -> dict[str, tuple[About, Config]]:

@@ -398,7 +398,8 @@ class Config(Section):
             problem = f"{model.type!r} is a built-in algorithm and cannot be used with RLlib's {algorithm!r}"
             yield (
                 "model.type",
-                f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type",
+                f"{problem} (training.algorithm). Use {replays or 'actor_critic'} or a network type, or set "
+                "training.trainer to own",
             )
         for path, value in spec_for(self.learns).preconditions.items():
             if (actual := self.value_at(path)) != value:

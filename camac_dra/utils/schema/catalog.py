@@ -24,6 +24,7 @@ Node = dict[str, Any]  # of a JSON schema
 MAX_LISTED = 12  # most names that a message lists when there is no close match
 _SCALARS = {"boolean": "true or false", "string": "a string", "null": "null"}
 _SIZES = "Define other sizes of the problem as named sets of overrides. Select one with --size NAME."
+_RLLIB = "Override settings if training.trainer is rllib. They apply after a size, which may change them."
 
 PAGE = """# Settings
 
@@ -62,7 +63,9 @@ def file_schema() -> Node:
     """Return the JSON schema of configuration files, for editors and other tools."""
     schema = Config.model_json_schema(schema_generator=_WithAllDefaults)
     parts = {name: {"$ref": f"#/properties/{name}"} for name in schema["properties"]}
-    size = {"type": "object", "properties": parts, "additionalProperties": False}
+    sections = {"type": "object", "properties": parts, "additionalProperties": False}
+    schema["properties"]["rllib"] = {**sections, "type": ["object", "null"], "description": _RLLIB}
+    size = {**sections, "properties": {**parts, "rllib": {"$ref": "#/properties/rllib"}}}
     schema["properties"]["sizes"] = {
         "type": "object",
         "description": _SIZES,
