@@ -45,8 +45,8 @@ OPTIONS = {
     ),
     "--num_workers": option(
         "N",
-        "Spread expensive episodes over N worker processes, with the same results. By default, the main "
-        "process plays them all.",
+        "Spread expensive episodes over N worker processes, with the same results. With fewer than 2, the "
+        "main process plays them all.",
         type=int,
         dest="workers",
     ),

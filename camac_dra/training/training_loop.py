@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 import re
 import time
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Callable
+from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict
 from enum import Enum
 from functools import cached_property
@@ -25,7 +25,7 @@ from camac_dra.training.evaluation.overview import (
     plan_preview,
     preview_due,
 )
-from camac_dra.training.evaluation.progress import tracked
+from camac_dra.training.evaluation.progress import validation_progress
 from camac_dra.training.evaluation.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.global_generators import (
@@ -63,7 +63,6 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
-LONG_SECONDS = 2.0  # after which a validation shows its progress
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
 _CLUSTER_OPTION = re.compile(
     r" --(training\.)?(address|num_workers|min_workers|num_learners|num_gpus)[ =]\S+"
@@ -376,25 +375,10 @@ class TrainingLoop:
             self._reward = score
         self._show_progress(rate)
 
-    def _show_progress(self, rate: float | None) -> None:
+    def _show_progress(self, rate: float | None = None) -> None:
         validation = self.history.evaluations[-1] if self.history.evaluations else None
         remark = self.task.describe_progress(self._reward, validation)
         self._display.update(self.algorithm.counters.env_steps, rate, self._seconds_left(), remark)
-
-    @contextmanager
-    def _validation_progress(self) -> Iterator[None]:
-        """Show the progress of the block's evaluation in place of the remark, once it has proved long."""
-        long_from = time.monotonic() + LONG_SECONDS
-        done = min(self.algorithm.counters.env_steps, self._total - 1)  # a final update is always printed
-
-        def show(share: float, stage: str) -> None:
-            if time.monotonic() > long_from:
-                self._display.update(done, None, None, f"validating, {share:.0%} done")
-
-        with tracked(show):
-            yield
-        if time.monotonic() > long_from:
-            self._show_progress(None)
 
     @property
     def _shows_validations(self) -> bool:
@@ -445,10 +429,11 @@ class TrainingLoop:
 
     def _try_evaluate(self) -> bool:
         """Evaluate the policy on the validation episodes; return False if interrupted by a signal."""
+        done = min(self.algorithm.counters.env_steps, self._total - 1)  # a final update is always printed
         try:
             custom = self.measure
             policy = self.algorithm.joint_policy
-            with self._validation_progress():
+            with validation_progress(self._display, done, self._show_progress):
                 measures = validate(self.config, policy(), self._champion()) if custom is None else custom()
         except OutOfTimeError:
             return False

@@ -341,7 +341,7 @@ def test_previews_wait_until_they_occupy_the_workers(actors, log, monkeypatch):
 
 
 def test_long_validation_shows_its_progress_without_workers(log, monkeypatch):
-    monkeypatch.setattr(training_loop, "LONG_SECONDS", -1.0)
+    monkeypatch.setattr(progress, "_LONG_SECONDS", -1.0)
     monkeypatch.setattr(progress, "_REFRESH_SECONDS", 3600.0)
     screen = io.StringIO()
     with Experiment.start(watched(log), SessionOptions(Display(screen, seconds=0.0))) as experiment:

@@ -16,7 +16,7 @@ from camac_dra.training.evaluation.random_play import RANDOM, RandomActions, Ran
 from camac_dra.training.evaluation.reuse import is_repeatable, reused_instances
 from camac_dra.training.evaluation.rows import BaselineRow, BatchPolicy, PolicyRow, plan_probe
 from camac_dra.training.evaluation.score_metric import ScoreMetric
-from camac_dra.training.evaluation.spreading import Planned, dispatch
+from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.training.evaluation.verdict import UNTRAINED
 from camac_dra.utils.config.config_loader import import_callable
@@ -62,7 +62,6 @@ def compare_foreign(
     planned += _plan_baselines(problem, episodes, seed)  # last, so that the trained policy gets new instances
     expect_stages(len(planned) + 1)
     begin_stage("looking for repeats")
-    dispatch()
     found = audit()
     rows = []
     for name, result in zip([*agents, *names], planned, strict=True):

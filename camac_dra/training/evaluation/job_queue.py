@@ -64,6 +64,7 @@ class JobQueue:
         self._used: set[Any] = set()  # actors that have had a job
         self._lost: set[Any] = set()  # actors whose call has failed in the current evaluation
         self._slowest = 0.0  # longest job so far, in seconds
+        self._has_reported = False
 
     def submit(
         self, function: Callable[..., T], arguments: Sequence[tuple[Any, ...]], seconds: float
@@ -83,6 +84,7 @@ class JobQueue:
         """Give each free actor the next job."""
         if not self.waiting:
             return
+        self._collect(0.0)
         unavailable = self._lost | {call.actor for call in self._calls.values()}
         for actor in self._actors():
             if self.waiting and actor not in unavailable:
@@ -119,6 +121,7 @@ class JobQueue:
                 else:
                     self._cancel([job])
                     results[job] = _result_of(job, function)
+                    self._report_failure(job)
         finally:
             self._cancel(jobs)
 
@@ -151,6 +154,12 @@ class JobQueue:
             self.waiting.insert(0, call.job)
             logger.warning("A worker's evaluation episodes are played again elsewhere: %s", reason)
 
+    def _report_failure(self, job: _Job) -> None:
+        """Warn about the first job that has failed in a worker, but not in this process."""
+        if job.outcome is not None and job.outcome.failure is not None and not self._has_reported:
+            self._has_reported = True
+            logger.warning("The main process plays episodes that fail in a worker: %s", job.outcome.failure)
+
     def _cancel(self, jobs: Sequence[_Job]) -> None:
         self.waiting = [job for job in self.waiting if job not in jobs]
         for ref, call in self._calls.items():
@@ -169,7 +178,4 @@ def _result_of(job: _Job, function: Callable[..., T]) -> T:
             raise outcome.result
         return outcome.result
     with time_limit(job.deadline - time.monotonic()), preserved_global_generators(), unreported():
-        result = function(*job.arguments)
-    if outcome is not None:
-        warn_once(f"Episodes that failed in a worker are played in the main process: {outcome.failure}")
-    return result
+        return function(*job.arguments)

@@ -72,7 +72,12 @@ def plan_preview(
 ) -> Planned[dict[str, float]]:
     """Plan a policy's metrics for the TensorBoard overview charts; none if the time limit expires first."""
     task = task_for(config).variant(config.for_validation())
-    planned = task.plan_score(policy, task.curve_budget.episodes(config), selection_seed(config), champion)
+    try:
+        planned = task.plan_score(
+            policy, task.curve_budget.episodes(config), selection_seed(config), champion
+        )
+    except OutOfTimeError:
+        return dict
 
     def result() -> dict[str, float]:
         with suppress(OutOfTimeError):

@@ -1,11 +1,12 @@
 """Shows how far an evaluation has come. It has one stage per policy or baseline, and all count equally.
 
-Outside a block of `comparison_progress` or `tracked`, the other functions do nothing.
+Outside a block of `comparison_progress` or `validation_progress`, the other functions do nothing.
 """
 
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
@@ -17,6 +18,7 @@ if TYPE_CHECKING:  # it loads torch, which the baselines' process avoids
 _TOTAL = 1000  # units of progress in a comparison
 _MAX_UNFINISHED = 0.99
 _REFRESH_SECONDS = 0.5
+_LONG_SECONDS = 2.0  # after which a validation shows its progress
 
 
 class _Tracker:
@@ -58,7 +60,7 @@ def comparison_progress(display: Display, title: str) -> Iterator[None]:
     """Show ``title``, and then the progress of the comparison that runs in the block."""
     display.begin(title, 0, _TOTAL)
     try:
-        with tracked(lambda share, name: display.update(round(share * _TOTAL), None, None, name)):
+        with _tracked(lambda share, name: display.update(round(share * _TOTAL), None, None, name)):
             yield
         display.update(_TOTAL, None, None, "")
     finally:
@@ -66,7 +68,22 @@ def comparison_progress(display: Display, title: str) -> Iterator[None]:
 
 
 @contextmanager
-def tracked(show: Callable[[float, str], None]) -> Iterator[None]:
+def validation_progress(display: Display, done: int, restore: Callable[[], None]) -> Iterator[None]:
+    """Show a long validation's progress as the remark of training's at ``done``, and then ``restore``."""
+    long_from = time.monotonic() + _LONG_SECONDS
+
+    def show(share: float, stage: str) -> None:
+        if time.monotonic() > long_from:
+            display.update(done, None, None, f"validating, {share:.0%} done")
+
+    with _tracked(show):
+        yield
+    if time.monotonic() > long_from:
+        restore()
+
+
+@contextmanager
+def _tracked(show: Callable[[float, str], None]) -> Iterator[None]:
     """Call ``show`` regularly with the finished share of the block's evaluation, and the current stage."""
     tracker = _Tracker(show)
     token = _tracker.set(tracker)

@@ -20,7 +20,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.random_play import RandomPolicy
-from camac_dra.training.evaluation.spreading import is_spread
+from camac_dra.training.evaluation.spreading import dispatch, is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.training.persistence.run_directory import METRICS, find_run_directory
 from camac_dra.training.rollout.sampling import runner_seeds
@@ -212,6 +212,7 @@ def _traces(
             policy.seed(0)
             trace = [_digest(b"", env, 0)]
             while env.present.any() and len(trace) - 1 != max_steps and (known is None or trace[-1] in known):
+                dispatch()
                 trace.append(_digest(trace[-1], env, 0, env.step(policy.actions_in(env))))
             traces.append(trace)
     return traces

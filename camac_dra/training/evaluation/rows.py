@@ -130,6 +130,7 @@ class _Row(ABC):
         steps = 0
         while env.present.any():
             check_time_left()
+            dispatch()
             advance_stage(
                 (first + env.num_envs * steps / (self.factory.max_episode_length or math.inf))
                 / self.num_episodes
@@ -167,7 +168,6 @@ class PolicyRow(_Row):
 
     @preserved_global_generators()
     def _play_whole(self) -> EpisodeReturns:
-        dispatch()
         with closing(
             evaluation_environment(self.factory, self._batch_size, self.seed, isolated=self.isolated)
         ) as env:
@@ -217,7 +217,6 @@ class BaselineRow(_Row):
 
     @preserved_global_generators()
     def _play_whole(self) -> EpisodeReturns:
-        dispatch()
         num_envs = self._batch_size if self.factory.batched else 1
         if isinstance(self.baseline, RandomActions):
             env = evaluation_environment(self.factory, num_envs, self.seed, isolated=True)

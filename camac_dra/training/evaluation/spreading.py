@@ -65,7 +65,7 @@ def current_queue() -> JobQueue | None:
 
 
 def dispatch() -> None:
-    """Start the planned jobs, before the main process turns to work of its own."""
+    """Give the free workers their next jobs. The main process calls this during work of its own."""
     if (queue := current_queue()) is not None:
         queue.dispatch()
 
