@@ -86,8 +86,10 @@ class _Arrays(AlgorithmConfig):
         Raises:
             ConfigurationError: a setting is incompatible with the array env runner.
         """
+        for problem in self._unsupported_settings():  # first: RLlib's advice on these would be in vain
+            raise ConfigurationError(problem)
         super().validate()
-        for problem in (*self._unsupported_settings(), *self._sharding_errors()):
+        for problem in self._sharding_errors():
             raise ConfigurationError(problem)
         if is_recurrent(self.rl_module_spec):  # checked here because RLlib hides remote env runner errors
             raise CapabilityError(RECURRENT_UNSUPPORTED)

@@ -24,6 +24,7 @@ from torch import nn
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import GaussianHead, SquashedGaussianHead
+from camac_dra.models.layers import MLP
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import connector_pipelines
 from camac_dra.utils.errors import CapabilityError
@@ -32,6 +33,7 @@ Weights = dict[str, torch.Tensor]
 
 USE_RLLIB = "save in RLlib's own format with algorithm.save_to_path"
 SCALER_CLIP = 10.0  # clip range of a checkpoint's observation scaler, in standard deviations
+_SHRINK = 2.0**-30  # keeps raw observations within that range; a power of two loses no precision
 
 _DEFAULT_ENV_TO_MODULE = (
     env_to_module.AddObservationsFromEpisodesToBatch,
@@ -168,6 +170,27 @@ def check_filter_is_supported(actor: Actor, scales: bool) -> None:
             "(such as an attention network). The filter also scales the mask column, which marks the valid "
             f"rows. Train with ObservationScaling instead, or {USE_RLLIB}"
         )
+
+
+def with_idle_scaler(actor: Actor, weights: Weights) -> Weights:
+    """Add a scaler that has no effect, for an unscaled policy in a checkpoint of scaled ones.
+
+    The scaler shrinks the observations so that none is clipped, and the first layer undoes that.
+
+    Raises:
+        CapabilityError: the network is not fully connected.
+    """
+    if type(actor.torso) is not MLP or len(actor.input_shape) > 1:
+        raise CapabilityError(
+            "ObservationScaling: has scaled only some of the policies, which a checkpoint can store only for "
+            f"fully connected networks. Train frozen policies with ObservationScaling too, or {USE_RLLIB}"
+        )
+    first = next(name for name, layer in actor.named_modules() if isinstance(layer, nn.Linear))
+    return weights | {
+        "observation_scaler.mean": torch.zeros(actor.input_shape),
+        "observation_scaler.scale": torch.full(actor.input_shape, _SHRINK),
+        f"{first}.weight": weights[f"{first}.weight"] / _SHRINK,
+    }
 
 
 def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weights:

@@ -6,6 +6,7 @@ Each module has an ``actor`` whose weights can be stored unchanged in a project 
 
 from __future__ import annotations
 
+from dataclasses import asdict
 from typing import Any
 
 import torch
@@ -29,6 +30,7 @@ from ray.rllib.core.rl_module.apis import (
     TargetNetworkAPI,
     ValueFunctionAPI,
 )
+from ray.rllib.core.rl_module.default_model_config import DefaultModelConfig
 from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
@@ -149,6 +151,19 @@ def is_centralized(spec: Any) -> bool:
     return isinstance(settings, dict) and NETWORK in settings and settings.get(CRITIC) == "centralized"
 
 
+def ignored_model_settings(model_config: Any) -> str | None:
+    """Return a message that names the settings of RLlib's own networks in ``model_config``, if it has any."""
+    defaults = asdict(DefaultModelConfig())
+    del defaults["max_seq_len"], defaults["vf_share_layers"]  # network_spec and PPO set these themselves
+    names = [name for name, default in defaults.items() if model_config.get(name, default) != default]
+    if not names:
+        return None
+    return (
+        f"model_config: a network from network_spec ignores {', '.join(names)}. Pass its settings to "
+        "network_spec instead, as in network_spec(hidden_sizes=[64])"
+    )
+
+
 def network_config(model: dict[str, Any]) -> Config:
     """Return the `Config` used to build networks from these ``model`` settings."""
     config = build_config({"model": model, "training": {"normalize_observations": False}})
@@ -183,7 +198,7 @@ class NetworkSpec(RLModuleSpec):
 
 
 def _check_options_are_used(module: TorchRLModule) -> None:
-    """Refuse a centralised critic that cannot be trained, and warn about convolutions that were not built."""
+    """Refuse a centralised critic that cannot be trained, and warn about settings without effect."""
     if is_centralized(module) and not (
         isinstance(module, NetworkModule) and NUM_AGENTS in module.model_config
     ):
@@ -192,6 +207,8 @@ def _check_options_are_used(module: TorchRLModule) -> None:
             "observations of all agents. Use one of them, or omit critic. To add such a policy to a running "
             "algorithm, pass RLModuleSpec.from_module(algorithm.get_module(...))"
         )
+    if message := ignored_model_settings(module.model_config):  # no error: another policy may use them
+        warn_once(message)
     if module.model_config.get(CONVOLUTION) and getattr(module, "picture", None) is None:
         warn_once(
             "model.convolution: true has no effect here. It needs observations that are pictures, no "

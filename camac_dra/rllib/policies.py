@@ -23,6 +23,7 @@ from camac_dra.rllib.connectors import (
     Weights,
     check_filter_is_supported,
     inspect_connectors,
+    with_idle_scaler,
     with_normalized_actions,
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
@@ -101,13 +102,17 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         shape = team.observation_shape
         team = replace(team, picture=picture, observation_shape=(picture.size,), unflattened_shape=shape)
     weights = {name: _acting_weights(module, team, connectors) for name, module in modules.items()}
+    unscaled = [name for name, module in modules.items() if not _scales(module.actor)]
+    scales = len(unscaled) < len(modules)
+    for name in unscaled if scales else ():  # frozen, or without data so far
+        weights[name] = with_idle_scaler(modules[name].actor, weights[name])
     if connectors.scalers:
         pairs = zip(team.agent_ids, mapping, strict=True)
         weights = {agent: weights[name] | connectors.scalers[agent] for agent, name in pairs}
         team = _with_policies(team, list(team.agent_ids))
     problem = environment.problem
     section = _third_party_section(algorithm) if problem is None else problem.model_dump(exclude_unset=True)
-    config = _make_checkpoint_config(section, first, scales=bool(connectors.scalers) or _scales(first.actor))
+    config = _make_checkpoint_config(section, first, scales=bool(connectors.scalers) or scales)
     if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
         config = config.with_value("training.seed", int(algorithm.config.seed))
     steps = algorithm.metrics.peek((ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME), default=0)
