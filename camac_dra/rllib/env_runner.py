@@ -29,6 +29,7 @@ from ray.rllib.utils.metrics import (
     NUM_EPISODES_LIFETIME,
     NUM_MODULE_STEPS_SAMPLED,
     NUM_MODULE_STEPS_SAMPLED_LIFETIME,
+    WEIGHTS_SEQ_NO,
 )
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
@@ -243,6 +244,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             return []
         stacked, ends = _stack(columns), np.stack(done)
         stacked[Columns.OBS] = np.stack(observation_steps)
+        stacked[WEIGHTS_SEQ_NO] = np.full(stacked[ACTIVE].shape, self.metrics.peek(WEIGHTS_SEQ_NO), np.int32)
         if self._credit is not None:
             decisions = {name: column for name, column in stacked.items() if name not in outcomes}
             rewards, terminated, active = (stacked[name] for name in outcomes)

@@ -27,7 +27,7 @@ class Game(MultiAgentEnv):
     """Agents 0 and 1 earn their action times ``stake``. Observations exceed 10.
 
     Options: ``turns`` (one agent acts per step), ``continuous``, ``noise``, ``stake``, ``uneven`` (episodes
-    have 3 or 7 steps), ``fails`` (a function that is called in each step), ``absent`` (agents that never join).
+    have 3 or 7 steps), ``fails`` (a function called in each step), ``absent`` (agents that never join).
     """
 
     def __init__(self, config: Any) -> None:

@@ -423,11 +423,13 @@ def registered_allocation_problem(setup: Setup) -> Any:
 # Results, callbacks and evaluation
 
 
-@feature(AS_STOCK, envs="own allocation")
+@feature(AS_STOCK, envs="allocation")
 def result_keys(setup: Setup) -> Any:
-    result = setup.build().train()
-    timers = ("timer", "connector")
-    return [
+    algorithm = setup.build()
+    algorithm.train()
+    result = algorithm.train()
+    timers = ("timer", "connector", "env_to_module")
+    return result["learners"]["main"]["diff_num_grad_updates_vs_sampler_policy"], [
         {key for key in part if not any(word in key for word in timers)}
         for part in (result, result["env_runners"], result["learners"], result["learners"]["main"])
     ]
