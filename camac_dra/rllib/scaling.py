@@ -133,7 +133,7 @@ class ObservationScaling(RLlibCallback):
         changed = set()
         runners = algorithm.env_runner_group
         # APPO's and IMPALA's runners are in the middle of fragments. Only the first moments are awaited.
-        overlaps = self._applied and isinstance(algorithm, IMPALA) and runners.num_remote_env_runners()
+        overlaps = bool(self._applied) and isinstance(algorithm, IMPALA) and runners.num_remote_env_runners()
         if overlaps:
             reports = runners.foreach_env_runner_async_fetch_ready(_pop_moments, tag="observation_moments")
         else:
