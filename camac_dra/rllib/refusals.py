@@ -67,6 +67,10 @@ def unsupported_settings(config: AlgorithmConfig) -> Iterator[str]:
             "num_aggregator_actors_per_learner: must be 0 with critic 'centralized', whose inputs are scaled "
             f"by the learner's networks, got {config.num_aggregator_actors_per_learner}"
         )
+    yield from _uncalled_callbacks(config, name, base_name)
+
+
+def _uncalled_callbacks(config: AlgorithmConfig, name: str, base_name: str) -> Iterator[str]:
     callback_classes = [_callback_class(callback) for callback in force_list(config.callbacks_class)]
     for method in NEVER_CALLED:
         default_hook = getattr(RLlibCallback, method)

@@ -99,7 +99,7 @@ def policies_to_train_reads_the_batch(setup: Setup) -> Any:
     return iterate(algorithm), algorithm.get_module("main").actor.observation_scaler.scales
 
 
-@feature([(BOTH, BOTH), (BOTH, BOTH), ({"main", "spare"}, {"main", "spare"})], envs="own allocation")
+@feature([(BOTH, BOTH), (BOTH, BOTH), ({"main", "spare"}, {"main", "spare"})], envs="allocation")
 def spare_policy(setup: Setup) -> Any:
     setup.config.multi_agent(policies={*BOTH, "spare"}).callbacks(ObservationScaling)
     algorithm = setup.build()
@@ -220,7 +220,7 @@ def value_targets_with_changing_sides(setup: Setup) -> Any:
 # Scaling and checkpoints
 
 
-@feature([(BOTH, MAIN), set(), True], envs="own allocation")
+@feature([(BOTH, MAIN), set(), True], envs="allocation")
 def frozen_policy_from_a_checkpoint(setup: Setup) -> Any:
     setup.config.callbacks(ObservationScaling).multi_agent(policies_to_train=["main"])
     algorithm = setup.build()
@@ -372,14 +372,13 @@ def normalized_and_clipped_actions(setup: Setup) -> Any:
     return [normalized, setup.sample()["module_episode_returns_mean"]["other"]]
 
 
-@feature([True, False], envs="own allocation")
+@feature([True, False])
 def seeds(setup: Setup) -> Any:
     def run(seed: int) -> Any:
         setup.config.debugging(seed=seed)
         return setup.sample()["episode_return_mean"]
 
-    if setup.agents[0] == 0:
-        setup.config.environment(env_config={"noise": 1.0})
+    setup.config.environment(env_config={"noise": 1.0})
     first = run(1)
     return [run(1) == first, run(2) == first]
 
