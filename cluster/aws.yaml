@@ -3,7 +3,7 @@
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/aws.yaml
-#   ray submit cluster/aws.yaml experiments/train.py -- --num_workers 16 --storage s3://BUCKET/runs
+#   ray submit cluster/aws.yaml experiments/train.py -- --training.trainer rllib --num_workers 16 --storage s3://BUCKET/runs
 #   ray down -y cluster/aws.yaml
 #
 # The launcher gives the head a role that may use S3; only the head writes results.

@@ -4,7 +4,7 @@
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/gcp.yaml
-#   ray submit cluster/gcp.yaml experiments/train.py -- --num_workers 16 --storage gs://BUCKET/runs
+#   ray submit cluster/gcp.yaml experiments/train.py -- --training.trainer rllib --num_workers 16 --storage gs://BUCKET/runs
 #   ray down -y cluster/gcp.yaml
 #
 # The launcher gives the head a service account that may use Cloud Storage; only the head writes results.

@@ -2,7 +2,7 @@
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/local.yaml
-#   ray submit cluster/local.yaml experiments/train.py -- --config rllib_configs/default.yaml --num_workers 2
+#   ray submit cluster/local.yaml experiments/train.py -- --training.trainer rllib --num_workers 2
 #   ray down -y cluster/local.yaml
 #
 # Every machine needs sshd, rsync, make, Python 3.11 or newer, and key-based login (`ssh root@HOST true` must work without

@@ -5,7 +5,7 @@
 #   kubectl port-forward service/camac-dra-head-svc 8265 &
 #   export RAY_AUTH_MODE=token RAY_AUTH_TOKEN=$(kubectl get secret camac-dra -o jsonpath='{.data.auth_token}' | base64 -d)
 #   ray job submit --address http://127.0.0.1:8265 --working-dir . -- \
-#     python -m camac_dra.run --config default --num_workers 8 --storage s3://BUCKET/runs
+#     python -m camac_dra.run --training.trainer rllib --num_workers 8 --storage s3://BUCKET/runs
 #
 # Pod disks are ephemeral, so pass a URL to --storage, and give the head its credentials.
 apiVersion: ray.io/v1

@@ -18,7 +18,7 @@ kind: RayJob
 metadata:
   name: camac-dra
 spec:
-  entrypoint: python -m camac_dra.run --config default --num_workers 4 --storage /runs
+  entrypoint: python -m camac_dra.run --config default --training.trainer rllib --num_workers 4 --storage /runs
   backoffLimit: 2
   shutdownAfterJobFinishes: true
   ttlSecondsAfterFinished: 60

@@ -1,6 +1,6 @@
 """Measure the overhead of a three-node Ray cluster, and the cost of faults on it.
 
-Run it as root with ``python experiments/benchmarks/cluster.py [--only PART] [--quick]``; it takes ten
+Run it as root with ``python experiments/benchmarks/cluster.py [--only PART] [--quick]``; it takes 15
 minutes. The nodes are network namespaces that share this machine's cores, with the settings of
 ``cluster/env.sh``. Times are in wall-clock seconds; speeds are ratios within this run.
 """
@@ -16,10 +16,11 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, Training, train_to_deploy
+from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, LearnersOnNodes, Training, train_to_deploy
 from tests.cluster.nodes import Nodes, eventually, nodes, why_unavailable
 
 CORES = {1: "--num-cpus=1", 2: "--num-cpus=1", 3: "--num-cpus=2"}
+ONE_CORE_EACH = dict.fromkeys(CORES, "--num-cpus=1")
 CUT_SECONDS = 30.0
 RESULTS: dict[str, float] = {}
 
@@ -80,6 +81,36 @@ def cut_cable(cluster: Nodes, seconds: float) -> None:
     record("from the cut until all sample again", recovery_seconds, True, "no target")
 
 
+def lost_learner(cluster: Nodes, fault: str) -> None:
+    """Take a node from one of RLlib's two learners. Later, cut off another node and stop the stuck run."""
+    with LearnersOnNodes(cluster) as training:
+        training.sampled_by(1, 300.0)
+        node = training.node_of_a_learner()
+        lost_at = time.time()
+        cluster.do(fault, node)
+        pause = training.continues() - lost_at
+        cluster.do("cut", 5 - node)
+        stopped_at = time.time()
+        training.signal("TERM")
+        code = training.wait()
+        exit_seconds = time.time() - stopped_at
+    record(
+        f"{fault}: until RLlib trains again without a learner's node", pause, pause <= 150.0, "at most 150 s"
+    )
+    met = code == 143 and exit_seconds <= 30.0
+    record(f"{fault}: from SIGTERM until a stuck run has exited", exit_seconds, met, "at most 30 s")
+
+
+def killed_learner(cluster: Nodes, seconds: float) -> None:
+    """Power off the node of a learner."""
+    lost_learner(cluster, "kill")
+
+
+def cut_off_learner(cluster: Nodes, seconds: float) -> None:
+    """Disconnect the node of a learner."""
+    lost_learner(cluster, "cut")
+
+
 def deployment(cluster: Nodes, seconds: float) -> None:
     """Make 100 decisions while a node that hosts agents is powered off, then while one is disconnected."""
     train_to_deploy(cluster)
@@ -127,7 +158,10 @@ def refusals(cluster: Nodes, seconds: float) -> None:
         time_rejection("run in use", f"{RUN} resume runs/{training.name} {ON_CLUSTER}")
 
 
-PARTS = {part.__name__: part for part in (overhead, lost_node, cut_cable, deployment, refusals)}
+LEARNER_PARTS = (killed_learner, cut_off_learner)
+PARTS = {
+    part.__name__: part for part in (overhead, *LEARNER_PARTS, lost_node, cut_cable, deployment, refusals)
+}
 
 
 def main() -> None:
@@ -144,7 +178,7 @@ def main() -> None:
         return
     for name in options.only or [*PARTS][: 1 if options.quick else None]:
         with nodes() as cluster:
-            cluster.start_ray(CORES)
+            cluster.start_ray(ONE_CORE_EACH if PARTS[name] in LEARNER_PARTS else CORES)
             PARTS[name](cluster, 5.0 if options.quick else 20.0)
     if options.json is not None:
         options.json.write_text(json.dumps(RESULTS, indent=2))

@@ -97,10 +97,12 @@ class Training(Job):
                 self._steps = event.step
         return [(at, processes) for at, processes in self._iterations if at > since]
 
-    def sampled_by(self, processes: int) -> float:
+    def sampled_by(self, processes: int, seconds: float = 120.0) -> float:
         """Wait for an iteration with the given number of workers, and return its end time."""
         now = time.time()
-        return eventually(lambda: [at for at, count in self.iterations(now) if count == processes])[0]
+        return eventually(lambda: [at for at, count in self.iterations(now) if count == processes], seconds)[
+            0
+        ]
 
     def speed(self, seconds: float) -> float:
         """Measure environment steps per second for the given duration."""
@@ -113,6 +115,23 @@ class Training(Job):
         """Return the longest gap between iterations after ``since``."""
         times = [since, *(at for at, _ in self.iterations(since))]
         return max(later - earlier for earlier, later in zip(times, times[1:], strict=False))  # noqa: RUF007
+
+
+class LearnersOnNodes(Training):
+    """RLlib's PPO with one worker and two learners, for three nodes with one core each."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        processes = "--num_workers 1 --training.num_learners 2"
+        super().__init__(nodes, f"--training.trainer rllib {processes} {ON_CLUSTER}")
+
+    def node_of_a_learner(self, among: tuple[int, ...] = (2, 3)) -> int:
+        """Return the first of the nodes that runs a learner."""
+        return next(node for node in among if self._nodes.run(node, "pgrep -f '^ray::_Wrapped'")[0] == 0)
+
+    def continues(self) -> float:
+        """Wait for the first iteration after the report of a lost learner, and return its end time."""
+        self.expect("Lost a learner")
+        return self.sampled_by(1, 300.0)
 
 
 class Deploy(Job):

@@ -37,6 +37,9 @@ BESIDE_OTHER_TESTS = {
 }
 PROJECT = "camac-dra"  # in the home folder
 FORK_SERVER = "tmp/fork_server"  # on a node's disk
+WITHOUT_CLOUD_QUERIES = (
+    f"RAY_START_HOOK=camac_dra.utils.cluster.ray_internals.drop_dashboard_process PYTHONPATH=/root/{PROJECT}"
+)
 
 
 def why_unavailable() -> str | None:
@@ -146,7 +149,8 @@ class Nodes:
         size = "--num-cpus=2 --memory=4000000000 --object-store-memory=300000000"
         quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
         light_ray = f"python /{FORK_SERVER}/light_ray.py ray.scripts.scripts"
-        ray = light_ray if self._fork_server(node).exists() else "ray"
+        hooked_ray = f"env {WITHOUT_CLOUD_QUERIES} ray" if node == 1 else "ray"
+        ray = light_ray if self._fork_server(node).exists() else hooked_ray
         env = shlex.join(["env", *(f"{name}={value}" for name, value in variables.items())])
         options = f"{role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
         code, output = self.run(node, f"cd; {env} {ray} start {options}", 120.0, **SETTINGS)

@@ -1,8 +1,11 @@
 """The files in ``cluster/`` are valid for Ray and KubeRay, and consistent with each other."""
 
 import gzip
+import os
 import re
 import shlex
+import subprocess
+import sys
 from contextlib import suppress
 
 import pytest
@@ -89,3 +92,34 @@ def test_rayjob_entry_point_is_a_valid_command(monkeypatch):
     monkeypatch.setitem(run.COMMANDS, "train", checked)
     assert run.main(shlex.split(job["spec"]["entrypoint"])[3:]) == 0
     assert parsed[0].storage
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("options", "workers"),
+    [
+        ("--training.num_learners 2", 7),  # the project's own trainer has no learners
+        ("--config learners.yaml", 5),
+        ("--config learners.yaml --num_gpus 1", 7),
+        ("--config learners.yaml --training.num_learners=9", 0),
+        ("--config missing.yaml", 7),
+    ],
+)
+def test_slurm_script_gives_the_workers_the_cores_that_the_learners_leave(options, workers, tmp_path):
+    (tmp_path / "cluster").symlink_to(FOLDER)
+    (tmp_path / "learners.yaml").write_text("training: {trainer: rllib, num_learners: 2}")
+    python = f"""case "$*" in
+        -m*) echo "$@" ;;
+        *node_ip* | "- 127.0.0.1:"*) echo 127.0.0.1 ;;
+        *) exec {shlex.quote(sys.executable)} "$@" ;;
+    esac"""
+    (programs := tmp_path / ".venv" / "bin").mkdir(parents=True)
+    for name, text in {"srun": "", "ray": "", "python": python}.items():
+        (programs / name).write_text(f"#!/bin/sh\n{text}\n")
+        (programs / name).chmod(0o755)
+    job = {"SUBMIT_DIR": str(tmp_path), "CPUS_PER_TASK": "4", "JOB_NUM_NODES": "2", "JOB_ID": "1"}
+    variables = {f"SLURM_{name}": value for name, value in job.items()}
+    variables |= {"SLURMD_NODENAME": "n1", "PYTHONPATH": str(ROOT)}
+    command = ["bash", FOLDER / "slurm.sh", *options.split()]
+    printed = subprocess.check_output(command, env=os.environ | variables, text=True, timeout=120)
+    assert printed.endswith(f" --num_workers {workers} {options}\n")

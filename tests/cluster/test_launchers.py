@@ -19,6 +19,11 @@ OPTIONS = (
     "--training.evaluation_time_limit 0 --training.name same"
 )
 PROFILE = "".join(f"export {name}={value}\n" for name, value in BESIDE_OTHER_TESTS.items()) + ". ~/.bashrc\n"
+# The default ports of another user's Ray
+HOLD_PORTS = (
+    "import signal, socket; ports = 6379, 8265, 10001, 10002, 44217, 44227, 52365; "
+    "held = [socket.create_server(('', port)) for port in ports]; signal.pause()"
+)
 
 
 def episode_rewards(run):
@@ -69,13 +74,15 @@ def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(machines
     assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
 
 
-def test_slurm_job_gives_the_same_rewards_as_a_local_run(machines, needs, local_rewards):
+def test_slurm_job_beside_another_ray_gives_the_same_rewards_as_a_local_run(machines, needs, local_rewards):
     for program in ("slurmctld", "munged"):
         needs(program)
     for node in (1, 2):
         shutil.copy(ROOT / "tests" / "tools" / "slurm.sh", machines.home(node))
         code, output = machines.run(node, "~/slurm.sh node 2")
         assert code == 0, output
+        machines.run(node, "touch /tmp/ray")  # like another user's folder, it cannot be written to
+        machines.start(node, f'exec python -c "{HOLD_PORTS}"', machines.home(node) / "ports.log")
     project = machines.home() / PROJECT
     sbatch = "SLURM_CONF=~/slurm/slurm.conf sbatch --wait --cpus-per-task 2 --output job.log"
 
@@ -84,6 +91,8 @@ def test_slurm_job_gives_the_same_rewards_as_a_local_run(machines, needs, local_
     assert episode_rewards(project / "runs" / "same") == local_rewards
     for node in (1, 2):
         eventually(lambda node=node: machines.run(node, "pgrep -x 'raylet|gcs_server'")[0] == 1)
+    (logs,) = (machines.home().parent / "tmp").glob("ray-*/session_2*/logs")
+    assert not (logs / "dashboard.log").exists(), "that process queries cloud metadata addresses"
 
     assert machines.run(1, f"{sbatch} --nodes 1 cluster/slurm.sh --environment.num_agents 0")[0] == 2
     assert "num_agents: must be" in (project / "job.log").read_text()

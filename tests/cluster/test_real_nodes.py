@@ -12,7 +12,16 @@ import pytest
 
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.utils.config.config_loader import build_config
-from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, Job, Training, copy_trained_run, train_to_deploy
+from tests.cluster.jobs import (
+    ON_CLUSTER,
+    RUN,
+    Deploy,
+    Job,
+    LearnersOnNodes,
+    Training,
+    copy_trained_run,
+    train_to_deploy,
+)
 from tests.cluster.nodes import PROJECT, eventually
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
@@ -130,6 +139,25 @@ def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
         code, output = machines.run(2, f"{RUN} evaluate --checkpoint '{stored}' --heuristics none", **keys)
         assert code == 0, output
         s3.signal("KILL")
+
+
+@pytest.mark.parametrize("fault", ["kill", "cut"])
+def test_rllib_goes_on_without_the_node_of_a_learner_and_stops_while_stuck(machines, fault):
+    machines.start_ray(dict.fromkeys((1, 2, 3), "--num-cpus=1"))
+    with LearnersOnNodes(machines) as training:
+        training.sampled_by(1, 300.0)
+        lost = training.node_of_a_learner()
+        machines.do(fault, lost)
+        training.continues()
+        machines.do("cut", 5 - lost)  # it has the worker or the remaining learner
+        training.signal("TERM")
+        iterations = len(training.iterations())
+        assert training.wait(60.0) == 143
+    output = training.output()
+    assert f"Lost a learner on n{lost} (10.77.0.{lost})" in output
+    assert "learning continues with 1 of 2 learners" in output
+    assert "Traceback" not in output
+    assert read_checkpoint(find_checkpoint(training.folder, prefer_best=False)).iteration >= iterations
 
 
 def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):

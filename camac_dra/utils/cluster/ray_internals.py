@@ -1,7 +1,8 @@
 """All uses of Ray core's private names, each with the reason why no public API will do.
 
-Importing this module neither imports nor changes Ray. Only `call_before_disconnect` patches Ray for good;
-the other patches end with their ``with`` blocks. The tests begin in ``tests/test_ray_internals.py``.
+Importing this module neither imports nor changes Ray. Only `call_before_disconnect` and
+`drop_dashboard_process` patch Ray for good; the other patches end with their ``with`` blocks. The tests begin
+in ``tests/test_ray_internals.py``.
 """
 
 from __future__ import annotations
@@ -33,6 +34,7 @@ LIMIT_VARIABLES = {
 # The raylet aborts if its agents take 15 s to publish their ports, unless it knows them already.
 AGENT_PORTS = ("metrics_agent_port", "metrics_export_port", "runtime_env_agent_port")
 NO_PORT = -1
+_UNTIL_EXIT = ExitStack()
 
 
 # -- starting Ray ----
@@ -59,6 +61,11 @@ def without_dashboard_process() -> AbstractContextManager[None]:
     from ray._private import services
 
     return _replaced(services, "start_api_server", lambda *_, **__: ("", None))  # no address, no process
+
+
+def drop_dashboard_process(parameters: Any, is_head: bool) -> None:
+    """Apply `without_dashboard_process` to a whole ``ray start`` command, as its ``RAY_START_HOOK``."""
+    _UNTIL_EXIT.enter_context(without_dashboard_process())
 
 
 def in_separate_process_groups() -> AbstractContextManager[None]:
