@@ -15,6 +15,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
+from camac_dra.utils.cluster.actor_watch import ActorWatch
 from camac_dra.utils.cluster.nodes import WAIT_SECONDS
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
 from camac_dra.utils.errors import ClusterError, ConfigurationError
@@ -32,7 +33,7 @@ class RemoteAlgorithm:
     """A proxy for a `TrainingAlgorithm` that runs on a GPU node.
 
     The run directory stays on the caller's machine. The algorithm's exceptions and warnings are forwarded to
-    the calling process. If the GPU node is lost, calls raise `ClusterError`.
+    the calling process. If the GPU node is lost or falls silent, calls raise `ClusterError`.
 
     Attributes:
         host: the node's host name.
@@ -48,7 +49,9 @@ class RemoteAlgorithm:
         """Reserve ``training.num_gpus`` GPUs on a cluster node, and build the algorithm on that node."""
         self.stopping = False
         self.host = "a node with a GPU"
+        self._watch = ActorWatch(lambda actor: "the learner process", lambda actor: True)
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()
+        self._watch.started([self._actor])
         try:
             # Another run may have taken the GPU since `wait_for_training_resources` saw it.
             seconds = max(START_SECONDS, config.training.wait_limit or WAIT_SECONDS)
@@ -59,6 +62,7 @@ class RemoteAlgorithm:
                 )
             self.host = self._call("start", config, team)
         except BaseException:
+            self._watch.close()
             ray.kill(self._actor)
             raise
 
@@ -88,6 +92,7 @@ class RemoteAlgorithm:
 
     def stop(self) -> None:
         """Stop the algorithm's processes, and release the GPU."""
+        self._watch.close()
         with suppress(RayError):
             ray.get(self._actor.call.remote("stop", (), STOP_SECONDS, True), timeout=STOP_SECONDS)
         ray.kill(self._actor)

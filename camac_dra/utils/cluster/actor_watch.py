@@ -21,6 +21,7 @@ from ray.actor import ActorHandle
 from camac_dra.utils.cluster.nodes import node_name
 from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id, kill_actor, own_actors
 from camac_dra.utils.cluster.ray_session import HTTP2_PREFACE
+from camac_dra.utils.cluster.ray_settings import unresponsive_nodes
 
 CHECK_INTERVAL = 2.0  # seconds
 ANSWER_TIMEOUT = 4.0  # seconds
@@ -50,7 +51,8 @@ class ActorWatch:
         self._earlier = {actor.id for actor in own_actors()}
         self._ids: set[str] | None = None  # known once `started`
         self._nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
-        self._names: dict[str, str] = {}  # by id; Ray forgets where a restarting actor was
+        self._responsive = self._nodes.keys() - unresponsive_nodes()
+        self._first_places: dict[str, str] = {}  # by id; Ray forgets where a restarted actor was
         self._missed = Counter[str]()
         self._placement_deadline = time.monotonic() + PLACEMENT_TIMEOUT
         self._closed = threading.Event()
@@ -86,9 +88,8 @@ class ActorWatch:
         ids = self._ids
         actors = [a for a in own_actors() if (a.id not in self._earlier if ids is None else a.id in ids)]
         for actor in actors:
-            if actor.port and not actor.restarts:
-                place = self._nodes.get(actor.node_id, actor.host)
-                self._names[actor.id] = f"{self._role(actor)} on {place}"
+            if actor.port:
+                self._first_places.setdefault(actor.id, self._place(actor))
         return actors
 
     def _watch(self) -> None:
@@ -113,11 +114,15 @@ class ActorWatch:
 
     def _room_is_gone(self) -> bool:
         dead = {node["NodeID"] for node in ray.nodes() if not node["Alive"]}
-        return bool(dead & self._nodes.keys()) or time.monotonic() > self._placement_deadline
+        return bool(dead & self._responsive) or time.monotonic() > self._placement_deadline
+
+    def _place(self, actor: ActorRecord) -> str:
+        return f" on {self._nodes.get(actor.node_id, actor.host)}"
 
     def _describe(self, actor: ActorRecord, silent: bool) -> str:
-        name = self._names.get(actor.id) or self._role(actor)
-        return f"{name}, which {'does not respond' if silent else 'has died'}"
+        if silent:
+            return f"{self._role(actor)}{self._place(actor)}, which does not respond"
+        return f"{self._role(actor)}{self._first_places.get(actor.id, '')}, which has died"
 
 
 def _kill(actors: Iterable[ActorRecord]) -> None:
