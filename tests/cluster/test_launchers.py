@@ -19,10 +19,10 @@ OPTIONS = (
     "--training.evaluation_time_limit 0 --training.name same"
 )
 PROFILE = "".join(f"export {name}={value}\n" for name, value in BESIDE_OTHER_TESTS.items()) + ". ~/.bashrc\n"
-# The default ports of another user's Ray
+# The default ports of another user's Ray, held by a child process until the node ends
 HOLD_PORTS = (
-    "import signal, socket; ports = 6379, 8265, 10001, 10002, 44217, 44227, 52365; "
-    "held = [socket.create_server(('', port)) for port in ports]; signal.pause()"
+    "import os, signal, socket; ports = 6379, 8265, 10001, 10002, 44217, 44227, 52365; "
+    "held = [socket.create_server(('', port)) for port in ports]; os.fork() or signal.pause()"
 )
 
 
@@ -82,7 +82,7 @@ def test_slurm_job_beside_another_ray_gives_the_same_rewards_as_a_local_run(mach
         code, output = machines.run(node, "~/slurm.sh node 2")
         assert code == 0, output
         machines.run(node, "touch /tmp/ray")  # like another user's folder, it cannot be written to
-        machines.start(node, f'exec python -c "{HOLD_PORTS}"', machines.home(node) / "ports.log")
+        assert machines.run(node, f'python -c "{HOLD_PORTS}"')[0] == 0
     project = machines.home() / PROJECT
     sbatch = "SLURM_CONF=~/slurm/slurm.conf sbatch --wait --cpus-per-task 2 --output job.log"
 
