@@ -1,7 +1,7 @@
 """Our assumptions about Ray core's private names, checked against the installed Ray.
 
-`tests.test_ray_access` checks the loopback interface and the dashboard process, and
-`tests.training.test_ray_session` the process groups.
+`tests.test_ray_access` checks the loopback interface and the dashboard process,
+`tests.training.test_ray_session` the process groups, and `tests.utils.test_actor_watch` the table of actors.
 """
 
 from __future__ import annotations
@@ -275,6 +275,12 @@ def test_rllibs_deprecation_warnings_go_to_the_silenced_logger(monkeypatch: pyte
     monkeypatch.setattr(logging.getLogger(ray_internals.DEPRECATION_LOGGER), "warning", logged)
     deprecation_warning("old", error=False)
     logged.assert_called_once()
+
+
+def test_the_executor_of_rllibs_learners_has_the_silenced_logger() -> None:
+    from ray.rllib.core.learner.learner_group import BackendExecutor
+
+    assert sys.modules[BackendExecutor.__module__].logger.name == ray_internals.BACKEND_LOGGER
 
 
 # -- Ray's copy of cloudpickle ----

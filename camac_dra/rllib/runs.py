@@ -233,14 +233,15 @@ class RLlibTraining:
         """Return ``work()``, after starting the algorithm if necessary; None if processes are missing."""
         if self._processes is not None and self._processes.lost:
             self._give_up(self._processes.lost)
-        fresh = self._processes is None
+        starting = self._processes is None
         processes = self._processes = self._processes or self._prepare()
         if processes is None:
             self._outage.check(f"The run lost {self._loss}, and no core is free")
             return None
         try:
-            if fresh:
+            if starting:
                 self._start(processes)
+                starting = False
             processes.report_restarts()
             return work()
         except EnvRunnersDownError as error:
@@ -250,24 +251,18 @@ class RLlibTraining:
             else:
                 self._outage.check(f"The run lost {loss}")
         except Exception as error:
-            if (loss := processes.loss_behind(error)) is None:
-                self._raise_cause(fresh)
-                raise
-            logger.debug("The loss of a process has raised", exc_info=True)
-            self._give_up(loss)
-        except BaseException:
-            if fresh:
-                self.stop()
+            if (loss := processes.loss_behind(error)) is not None:
+                logger.debug("A lost process has caused an error", exc_info=True)
+                self._give_up(loss)
+                return None
+            if not starting:
+                self._latest = None
+                raise_learner_failure(self.rllib)  # non-finite weights make sampling fail too
             raise
+        finally:
+            if starting:
+                self.stop()
         return None
-
-    def _raise_cause(self, fresh: bool) -> None:
-        """Raise the learners' error, if they have one: non-finite weights make sampling fail too."""
-        if fresh:
-            self.stop()
-        else:
-            self._latest = None
-            raise_learner_failure(self.rllib)
 
     def _prepare(self) -> AlgorithmProcesses | None:
         sizes = processes_that_fit(self._run.training, after_loss=self._loss is not None)
