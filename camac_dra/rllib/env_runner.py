@@ -217,7 +217,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         columns: list[dict[str, np.ndarray]] = []
         observation_steps = [self._observations]
         assignments = []
-        done = []
+        done: list[np.ndarray] = []
         finals = [self._observations[:0]]
         count = 0
         while count < target:
