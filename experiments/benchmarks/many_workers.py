@@ -51,6 +51,7 @@ class Case:
     step_seconds: float
     spread: float = 0.0
     seeds: int = 1
+    evaluation_episodes: int | None = None  # None for the default
 
 
 CASES = {
@@ -65,7 +66,7 @@ CASES = {
     "uneven_appo": Case("APPO", 8, 0.02, spread=0.7, seeds=3),
     "uneven_impala": Case("IMPALA", 8, 0.02, spread=0.7, seeds=3),
 }
-QUICK = Case("APPO", 2, 0.001, spread=0.7)
+QUICK = Case("APPO", 2, 0.001, spread=0.7, evaluation_episodes=2)
 
 
 @dataclass(frozen=True)
@@ -100,6 +101,8 @@ def build_command(case: Case, seed: int, folder: Path) -> list[str]:
     }
     if case.algorithm is not None:
         settings |= {"training.trainer": "rllib", "training.algorithm": case.algorithm}
+    if case.evaluation_episodes is not None:
+        settings["training.evaluation_episodes"] = case.evaluation_episodes
     words = [word for name, value in settings.items() for word in (f"--{name}", str(value))]
     return [sys.executable, "-m", "camac_dra.run", *words]
 
