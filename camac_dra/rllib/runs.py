@@ -245,11 +245,11 @@ class RLlibTraining:
             processes.report_restarts()
             return work()
         except EnvRunnersDownError as error:
-            loss = processes.loss_behind(error) or "its workers"
+            workers = processes.loss_behind(error) or "its workers"
             if self.rllib.config.num_learners:  # they may hold all the cores that are left
-                self._give_up(loss)
+                self._give_up(workers)
             else:
-                self._outage.check(f"The run lost {loss}")
+                self._outage.check(f"The run lost {workers}")
         except Exception as error:
             if (loss := processes.loss_behind(error)) is not None:
                 logger.debug("A lost process has caused an error", exc_info=True)
