@@ -151,7 +151,7 @@ def is_centralized(spec: Any) -> bool:
     return isinstance(settings, dict) and NETWORK in settings and settings.get(CRITIC) == "centralized"
 
 
-def ignored_model_settings(model_config: Any) -> str | None:
+def _ignored_model_settings(model_config: Any) -> str | None:
     """Return a message that names the settings of RLlib's own networks in ``model_config``, if it has any."""
     defaults = asdict(DefaultModelConfig())
     del defaults["max_seq_len"], defaults["vf_share_layers"]  # network_spec and PPO set these themselves
@@ -207,7 +207,7 @@ def _check_options_are_used(module: TorchRLModule) -> None:
             "observations of all agents. Use one of them, or omit critic. To add such a policy to a running "
             "algorithm, pass RLModuleSpec.from_module(algorithm.get_module(...))"
         )
-    if message := ignored_model_settings(module.model_config):  # no error: another policy may use them
+    if message := _ignored_model_settings(module.model_config):  # no error: another policy may use them
         warn_once(message)
     if module.model_config.get(CONVOLUTION) and getattr(module, "picture", None) is None:
         warn_once(

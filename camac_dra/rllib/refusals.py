@@ -14,7 +14,7 @@ from ray.rllib.utils import force_list
 
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
-from camac_dra.rllib.modules import MODULES, NETWORK, ignored_model_settings, is_centralized
+from camac_dra.rllib.modules import MODULES, is_centralized
 from camac_dra.rllib.third_party import env_creator, is_vectorized
 from camac_dra.utils.errors import CapabilityError
 
@@ -31,7 +31,6 @@ _FIXED_SETTINGS = {  # the only supported value, and the reason
     "add_default_connectors_to_learner_pipeline": (False, _CONNECTORS),
     "input_": ("sampler", "learns only from its environment"),
     "output": (None, "cannot record episodes"),
-    "clip_rewards": (None, "would ignore it, as RLlib's current API stack does"),
 }
 
 
@@ -57,8 +56,6 @@ def unsupported_settings(config: AlgorithmConfig) -> Iterator[str]:
     for setting, (supported, reason) in _FIXED_SETTINGS.items():
         if (value := getattr(config, setting)) != supported and (value or supported):
             yield f"{setting}: must be {supported!r}, got {value!r}. {name} {reason}"
-    if _has_only_network_specs(config) and (message := ignored_model_settings(config.model_config)):
-        yield message
     mode = config.gym_env_vectorize_mode
     if str(getattr(mode, "value", mode)).lower() != "sync":
         yield f"gym_env_vectorize_mode: must be 'sync', got {mode!r}. For more processes, add env runners"
@@ -81,13 +78,6 @@ def _uncalled_callbacks(config: AlgorithmConfig, name: str, base_name: str) -> I
                 f"callbacks: {method} is never called with {name}, which has no episode objects. Use "
                 f"on_episode_end, or switch to {base_name}, which calls all callbacks"
             )
-
-
-def _has_only_network_specs(config: AlgorithmConfig) -> bool:
-    spec: Any = config.rl_module_spec
-    specs = getattr(spec, "rl_module_specs", dict.fromkeys(config.policies, spec))
-    settings = [getattr(specs.get(name), "model_config", None) for name in config.policies]
-    return all(isinstance(each, dict) and NETWORK in each for each in settings)
 
 
 def check_actions(config: AlgorithmConfig, core: Any) -> None:

@@ -545,12 +545,7 @@ def with_spaces(setup: Setup, **own: Any) -> Any:
 
 REFUSED: dict[str, Callable[[Setup], Any]] = {
     "output:": lambda s: s.config.offline_data(output=str(s.folder)),
-    "clip_rewards:": lambda s: s.config.environment(clip_rewards=True),
     "clip_actions:": lambda s: s.config.environment(env_config={"continuous": True}, normalize_actions=False),
-    "model_config: .* fcnet_hiddens": lambda s: s.config.rl_module(model_config={"fcnet_hiddens": [8]}),
-    "model_config: .* use_lstm": lambda s: s.with_modules(other=network_spec()).rl_module(
-        model_config=DefaultModelConfig(use_lstm=True)
-    ),
     "recurrent networks, nor RLlib's use_lstm": lambda s: s.with_modules(
         other=RLModuleSpec(model_config=DefaultModelConfig(use_lstm=True))
     ),
@@ -594,11 +589,13 @@ def test_episode_is_still_a_dict_of_metrics(make_setup: Callable[..., Setup]) ->
     assert setup.sample()["own"]["steps"] == LENGTH
 
 
-def test_stock_configuration_warns_of_a_leftover_model_config(
-    make_setup: Callable[..., Setup], caplog: pytest.LogCaptureFixture
+@pytest.mark.parametrize("kind", [PPOConfig, PPOArrays])
+def test_settings_without_effect_cause_a_warning(
+    kind: type[PPOConfig], make_setup: Callable[..., Setup], caplog: pytest.LogCaptureFixture
 ) -> None:
     warn_once.cache_clear()
-    setup = make_setup(PPOConfig)
-    setup.config.rl_module(model_config={"fcnet_hiddens": [8]})
+    setup = make_setup(kind)
+    setup.config.rl_module(model_config={"fcnet_hiddens": [8]}).environment(clip_rewards=True)
     setup.build()
     assert "model_config: a network from network_spec ignores fcnet_hiddens" in caplog.text
+    assert ("clip_rewards has no effect" in caplog.text) == (kind is PPOArrays)
