@@ -30,7 +30,8 @@ from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.learners import with_synchronization
-from camac_dra.rllib.modules import NUM_AGENTS, is_centralized, is_recurrent
+from camac_dra.rllib.module_parts import NUM_AGENTS
+from camac_dra.rllib.modules import is_centralized, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
 from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor

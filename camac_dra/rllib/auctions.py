@@ -22,7 +22,8 @@ from camac_dra.rllib.auction_episodes import SCORES, AuctionEpisodes
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
-from camac_dra.rllib.modules import NETWORK, BidderModule, NetworkSpec
+from camac_dra.rllib.module_parts import NETWORK
+from camac_dra.rllib.modules import BidderModule, NetworkSpec
 from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.utils.config.requirements import MAX_SECONDS
 from camac_dra.utils.schema.training import ROLLOUTS_PER_PROBLEM

@@ -36,17 +36,26 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
-from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
 from camac_dra.models.distributions import MASKED_LOGIT, CategoricalHead
-from camac_dra.models.factory import make_actor, make_critic
+from camac_dra.models.factory import make_critic
 from camac_dra.models.layers import linear
-from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Auction, Categorical
-from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, without_mask
-from camac_dra.rllib.scaling import make_scaler
+from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, without_mask
+from camac_dra.rllib.module_parts import (
+    CONVOLUTION,
+    CRITIC,
+    FULLY_CONNECTED_TYPES,
+    NETWORK,
+    NUM_AGENTS,
+    build_actor,
+    find_picture,
+    masks_in,
+    observations_in,
+    team_of,
+)
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import centralized_input
 from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
@@ -55,17 +64,8 @@ from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_on
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
 from camac_dra.utils.schema.base import SCRIPT
-from camac_dra.utils.schema.model import ENTITY_MODELS
-
-# Keys of ``model_config``
-NETWORK = "network"  # the settings of the ``model`` section, except ``convolution``
-CONVOLUTION = "convolution"  # ``model.convolution``
-CRITIC = "critic"  # ``training.critic``
-NUM_AGENTS = "num_agents"  # of the environment; only the configurations with arrays supply it
-PICTURE = "picture"  # a run's `Picture` or None; its environment has scaled the pictures down already
 
 MEMORY = "memory"  # key of a recurrent network's hidden state
-_FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
 
 
 def network_spec(
@@ -97,7 +97,7 @@ def network_spec(
     defaults = Config().model
     kind = config.model.type
     training_settings = ("learning_rate", "gamma", "double", "dueling")
-    if kind in ALGORITHM_SPECS and kind not in _FULLY_CONNECTED_TYPES:
+    if kind in ALGORITHM_SPECS and kind not in FULLY_CONNECTED_TYPES:
         raise ConfigurationError(
             f"model.type: {kind!r} is an algorithm, but network_spec expects a network type. Choose the "
             "algorithm through the RLlib configuration class instead. If you omit model.type, the network "
@@ -199,9 +199,8 @@ class NetworkSpec(RLModuleSpec):
 
 def _check_options_are_used(module: TorchRLModule) -> None:
     """Refuse a centralised critic that cannot be trained, and warn about settings without effect."""
-    if is_centralized(module) and not (
-        isinstance(module, NetworkModule) and NUM_AGENTS in module.model_config
-    ):
+    sees_team = isinstance(module, NetworkModule) and NUM_AGENTS in module.model_config
+    if is_centralized(module) and not sees_team:
         raise CapabilityError(
             "critic: 'centralized' needs PPOArrays, APPOArrays or IMPALAArrays, whose batches hold the "
             "observations of all agents. Use one of them, or omit critic. To add such a policy to a running "
@@ -229,59 +228,6 @@ class _Catalog:
         """Return None, so that the module chooses the distribution."""
 
 
-# Helpers shared by all modules
-
-
-def _make_team(module: TorchRLModule, picture: Picture | None) -> PolicyMapping:
-    """Return a `PolicyMapping` whose agents all have the module's observation and action spaces."""
-    shape = tuple(without_mask(module.observation_space).shape)
-    if picture is not None and len(shape) > 1:
-        shape = (picture.size,)
-    rows = module.model_config.get("shows_rows", True)
-    agents = tuple(map(str, range(module.model_config.get(NUM_AGENTS, 1))))
-    return PolicyMapping(
-        agents, (SHARED,), (0,) * len(agents), shape, module.action_space, rows=rows, picture=picture
-    )
-
-
-def _find_picture(module: TorchRLModule, config: Config) -> Picture | None:
-    """Return the layout of the pictures that the module is to read with convolutions, if any."""
-    settings = module.model_config
-    if PICTURE in settings:
-        return settings[PICTURE]
-    wanted = settings.get(CONVOLUTION)
-    if wanted is None:  # elsewhere, RLlib's checkpoints of earlier releases must still fit
-        wanted = not settings.get("shows_rows", True)
-    if wanted and config.model.type in _FULLY_CONNECTED_TYPES:
-        return Picture.of(without_mask(module.observation_space))
-    return None
-
-
-def _make_actor(module: TorchRLModule, config: Config, picture: Picture | None = None) -> Actor:
-    actor = make_actor(config, _make_team(module, picture))
-    kind = config.model.type
-    if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
-        warn_once(
-            f"model.type: {kind!r} expects one observation row per agent, but the environment returns a "
-            "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
-            "your own environment, only `python -m camac_dra.run` supplies neighbours"
-        )
-    if picture is None:  # the encoder scales pictures
-        actor.observation_scaler = make_scaler(actor.input_shape)
-    return actor
-
-
-def _observations(batch: dict[str, Any]) -> torch.Tensor:
-    """Return the batch's observations (rows, *shape) as float32, without their action masks."""
-    return without_mask(batch[Columns.OBS]).float()
-
-
-def _action_masks(batch: dict[str, Any]) -> torch.Tensor | None:
-    """Return the batch's boolean action masks (rows, A), or None if it has none."""
-    observations = batch[Columns.OBS]
-    return observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
-
-
 class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, InferenceOnlyAPI):
     """An RLModule with an actor and a critic, for PPO, APPO and IMPALA.
 
@@ -297,9 +243,9 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         config = network_config(self.model_config[NETWORK])
         config = config.with_value("training.critic", self.model_config.get(CRITIC, "local"))
         self.centralized_critic = config.training.critic == "centralized"
-        self.picture = _find_picture(self, config)
-        self.actor = _make_actor(self, config, self.picture)
-        self.critic = make_critic(config, _make_team(self, self.picture), 1)
+        self.picture = find_picture(self, config)
+        self.actor = build_actor(self, config, self.picture)
+        self.critic = make_critic(config, team_of(self, self.picture), 1)
         head = self.actor.head
         if isinstance(self.action_space, spaces.Discrete):
             self.action_dist_cls = Categorical
@@ -355,7 +301,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         """Return the action distribution's inputs: (rows, O), or (rows, T, O) for a recurrent network."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
         inputs = actor.from_features(features).t()
-        masks = _action_masks(batch)
+        masks = masks_in(batch)
         if masks is not None:
             inputs = inputs.masked_fill(~masks.reshape(inputs.shape), MASKED_LOGIT)
         if isinstance(actor.head, CategoricalHead) and actor.head.padded:
@@ -397,7 +343,7 @@ class BidderModule(TorchRLModule, ValueFunctionAPI):
     def setup(self) -> None:
         """Build the actor."""
         config = network_config(self.model_config[NETWORK])
-        self.actor = _make_actor(self, config.with_value("training.algorithm", AUCTION_PPO))
+        self.actor = build_actor(self, config.with_value("training.algorithm", AUCTION_PPO))
         self.action_dist_cls = Auction
 
     def scores(self, batch: dict[str, Any]) -> torch.Tensor:
@@ -436,7 +382,7 @@ class QNetworkModule(DefaultDQNTorchRLModule):
             raise CapabilityError(f"num_atoms: must be 1 with network_spec, got {self.num_atoms}")
         self.epsilon_schedule = Scheduler(self.model_config["epsilon"], framework=self.framework)
         self.action_dist_cls = TorchCategorical
-        self.encoder = self.actor = _make_actor(self, config)
+        self.encoder = self.actor = build_actor(self, config)
         if not isinstance(self.encoder.head, CategoricalHead) or not self.encoder.head.scalar:
             raise CapabilityError(
                 f"environment.action_type: must be 'discrete' with RLlib's DQN, got {self.action_space}"
@@ -456,8 +402,8 @@ class QNetworkModule(DefaultDQNTorchRLModule):
         self.af = nn.Identity()
 
     def _qf_forward_helper(self, batch: dict[str, Any], encoder: Actor, head: Any) -> dict[str, Any]:
-        masks = _action_masks(batch)
-        features = encoder.torso(encoder.scaled(_observations(batch)))
+        masks = masks_in(batch)
+        features = encoder.torso(encoder.scaled(observations_in(batch)))
         values = encoder.from_features(features).t()  # (rows, A)
         if self.uses_dueling:
             values = head["vf"](features) + values - values.mean(1, keepdim=True)
@@ -475,7 +421,7 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
         """Build the policy and critics."""
         model = self.model_config[NETWORK]
         config = network_config(model)
-        if config.model.type not in _FULLY_CONNECTED_TYPES:
+        if config.model.type not in FULLY_CONNECTED_TYPES:
             raise CapabilityError(
                 f"model.type: RLlib's SAC supports only fully connected layers, got {config.model.type!r}. "
                 "Omit this setting"
@@ -491,7 +437,7 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
             )
         self.twin_q = self.model_config["twin_q"]
         self.action_dist_cls = TorchSquashedGaussian
-        self.actor = _make_actor(self, network_config({**model, "type": "sac"}))
+        self.actor = build_actor(self, network_config({**model, "type": "sac"}))
         self.pi_encoder = _Policy(self.actor)
         self.pi = nn.Identity()
         if not self.inference_only:
@@ -508,7 +454,7 @@ class _Policy(nn.Module):
         self.actor = actor
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        return {ENCODER_OUT: self.actor(_observations(batch)).t()}
+        return {ENCODER_OUT: self.actor(observations_in(batch)).t()}
 
 
 class _Critic(nn.Module):
@@ -522,7 +468,7 @@ class _Critic(nn.Module):
         self.value = ValueNetwork(size, hidden_sizes=layers.hidden_sizes, activation=layers.activation)
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:
-        x = self.scaler(_observations(batch).flatten(1))
+        x = self.scaler(observations_in(batch).flatten(1))
         return {ENCODER_OUT: self.value(torch.cat([x, batch[Columns.ACTIONS]], dim=1))}
 
 

@@ -27,10 +27,9 @@ from camac_dra.rllib.connectors import (
     with_normalized_actions,
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.rllib.module_parts import CONVOLUTION, NETWORK
 from camac_dra.rllib.modules import (
-    CONVOLUTION,
     MODULES,
-    NETWORK,
     BidderModule,
     NetworkModule,
     QNetworkModule,

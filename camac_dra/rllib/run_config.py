@@ -17,7 +17,8 @@ from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.learners import RepeatedBatches
-from camac_dra.rllib.modules import CRITIC, NETWORK, PICTURE, NetworkSpec
+from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
+from camac_dra.rllib.modules import NetworkSpec
 from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment, TimedEnvRunner
 from camac_dra.rllib.scaling import ObservationScaling
 from camac_dra.rllib.strict import make_strict, with_mixin

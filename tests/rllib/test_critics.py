@@ -215,9 +215,23 @@ def test_other_impossible_combinations_are_refused() -> None:
         config.validate()
 
 
-def test_recurrent_run_keeps_its_local_critic_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
+@pytest.mark.parametrize(
+    ("overrides", "reason"),
+    [
+        ({"model.recurrent_size": 4}, "model.recurrent_size 4 and training.trainer 'rllib'"),
+        ({"training.algorithm": "DQN"}, "training.algorithm 'DQN'"),
+        (
+            {
+                "training.algorithm": "AuctionPPO",
+                "environment.mechanism": "highest_bid",
+                "environment.contention": 0,
+            },
+            "training.algorithm 'AuctionPPO'",
+        ),
+    ],
+)
+def test_run_that_cannot_have_it_gets_a_warning(overrides: dict[str, Any], reason: str, caplog: Any) -> None:
     warn_once.cache_clear()
-    settings = {"training.critic": "centralized", "model.recurrent_size": 4}
-    assert build_config(None, settings).training.critic == "centralized"
-    assert build_config(None, settings | {"training.trainer": "rllib"}).training.critic == "local"
-    assert "no effect with model.recurrent_size 4 and training.trainer 'rllib'" in caplog.text
+    config = build_config({"training": {"trainer": "rllib", "critic": "centralized"}}, overrides)
+    assert config.training.critic == "local"
+    assert f"training.critic: 'centralized' has no effect with {reason}" in caplog.text

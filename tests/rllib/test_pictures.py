@@ -69,9 +69,7 @@ def assert_reads_lamps(folder: Path, shape: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("critic", ["local", "centralized"])
-def test_run_learns_from_pictures_and_serves_the_commands(
-    critic: str, ray_cluster: Any, tmp_path: Path
-) -> None:
+def test_run_learns_from_pictures_and_resumes(critic: str, ray_cluster: Any, tmp_path: Path) -> None:
     settings = {"environment__factory_options": {"shape": PICTURES.shape}, "model__gamma": 0.0}
     settings |= {"training__trainer": "rllib", "training__critic": critic, "training__num_episodes": 64}
     with Experiment.start(

@@ -152,6 +152,14 @@ def test_train_and_evaluate_commands_work_with_rllib(
             },
             r"training\.algorithm: must be PPO, APPO or IMPALA with environment\.factory, got 'DQN'",
         ),
+        (
+            {
+                "model.recurrent_size": 4,
+                "environment.factory": "tests.environment.other_apis.Lamps",
+                "environment.max_episode_length": 5,
+            },
+            r"model\.recurrent_size: must be null with environment\.factory and RLlib's trainer",
+        ),
         ({"training.algorithm": "PP0"}, r"training\.algorithm: must be one of .* Did you mean 'PPO'"),
     ],
 )

@@ -414,6 +414,12 @@ class Config(Section):
                 "training.algorithm",
                 f"must be PPO, APPO or IMPALA with environment.factory, got {algorithm!r}",
             )
+        if model.recurrent_size is not None and self.environment.factory is not None:
+            yield (
+                "model.recurrent_size",
+                f"must be null with environment.factory and RLlib's trainer, got {model.recurrent_size}. "
+                "training.trainer 'own' supports it",
+            )
 
     def _bidding_contradictions(self) -> Iterator[tuple[str, str]]:
         environment = self.environment

@@ -211,6 +211,7 @@ class TrainingConfig(Section):
         "local",
         "Choose whether the value function sees only the agent's observation (local) or also the features "
         "of all agents (centralized). The critic is used only in training.",
+        If.NO_AUCTIONS,
         If.ADVANTAGES,
         If.TEAM_IN_BATCH,
     )

@@ -1,0 +1,79 @@
+"""What the RLModules share: the keys of their ``model_config``, their actor, and the reading of batches."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import torch
+from ray.rllib.core.columns import Columns
+from ray.rllib.core.rl_module.torch import TorchRLModule
+
+from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.models.actor import Actor
+from camac_dra.models.factory import make_actor
+from camac_dra.models.team import SHARED, PolicyMapping
+from camac_dra.rllib.episodes import MASK, without_mask
+from camac_dra.rllib.scaling import make_scaler
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.model import ENTITY_MODELS
+
+# Keys of ``model_config``
+NETWORK = "network"  # the settings of the ``model`` section, except ``convolution``
+CONVOLUTION = "convolution"  # ``model.convolution``
+CRITIC = "critic"  # ``training.critic``
+NUM_AGENTS = "num_agents"  # of the environment; only the configurations with arrays supply it
+PICTURE = "picture"  # a run's `Picture` or None; its environment has scaled the pictures down already
+
+FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
+
+
+def team_of(module: TorchRLModule, picture: Picture | None) -> PolicyMapping:
+    """Return a `PolicyMapping` whose agents all have the module's observation and action spaces."""
+    shape = tuple(without_mask(module.observation_space).shape)
+    if picture is not None and len(shape) > 1:
+        shape = (picture.size,)
+    rows = module.model_config.get("shows_rows", True)
+    agents = tuple(map(str, range(module.model_config.get(NUM_AGENTS, 1))))
+    return PolicyMapping(
+        agents, (SHARED,), (0,) * len(agents), shape, module.action_space, rows=rows, picture=picture
+    )
+
+
+def find_picture(module: TorchRLModule, config: Config) -> Picture | None:
+    """Return the layout of the pictures that the module is to read with convolutions, if any."""
+    settings = module.model_config
+    if PICTURE in settings:
+        return settings[PICTURE]
+    wanted = settings.get(CONVOLUTION)
+    if wanted is None:  # elsewhere, RLlib's checkpoints of earlier releases must still fit
+        wanted = not settings.get("shows_rows", True)
+    if wanted and config.model.type in FULLY_CONNECTED_TYPES:
+        return Picture.of(without_mask(module.observation_space))
+    return None
+
+
+def build_actor(module: TorchRLModule, config: Config, picture: Picture | None = None) -> Actor:
+    """Return the module's actor, with a scaler for `ObservationScaling` unless it reads a ``picture``."""
+    actor = make_actor(config, team_of(module, picture))
+    kind = config.model.type
+    if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
+        warn_once(
+            f"model.type: {kind!r} expects one observation row per agent, but the environment returns a "
+            "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
+            "your own environment, only `python -m camac_dra.run` supplies neighbours"
+        )
+    if picture is None:
+        actor.observation_scaler = make_scaler(actor.input_shape)
+    return actor
+
+
+def observations_in(batch: dict[str, Any]) -> torch.Tensor:
+    """Return the batch's observations (rows, *shape) as float32, without their action masks."""
+    return without_mask(batch[Columns.OBS]).float()
+
+
+def masks_in(batch: dict[str, Any]) -> torch.Tensor | None:
+    """Return the batch's boolean action masks (rows, A), or None if it has none."""
+    observations = batch[Columns.OBS]
+    return observations[MASK].bool() if isinstance(observations, dict) else batch.get(MASK)
