@@ -67,9 +67,6 @@ TASKS = {
     "speaker_listener_rllib": Task(
         "as above", -25.0, config="speaker_listener", overrides={"training.trainer": "rllib"}
     ),
-    "speaker_listener_rllib_local": Task(
-        "–", config="speaker_listener", overrides={"training.trainer": "rllib", "training.critic": "local"}
-    ),
     "penalty_game": Task("250 in 2.5 M steps [1]", 250.0, test_episodes=100),
     "vmas_navigation": Task("none found; see BenchMARL's row", per_agent=True),
     "rware": Task("IPPO 20.2 ± 1.8 in 40 M steps, v1 [1]", max_gb=4, test_episodes=64),
