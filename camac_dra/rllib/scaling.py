@@ -11,11 +11,12 @@ from typing import Any
 
 import numpy as np
 import torch
-from ray.rllib.algorithms.impala import IMPALA
+from ray.rllib.algorithms.impala import IMPALAConfig
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
-from ray.rllib.utils.metrics import LEARNER_RESULTS, NUM_MODULE_STEPS_TRAINED
+from ray.rllib.utils import force_list
+from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, LEARNER_RESULTS, NUM_MODULE_STEPS_TRAINED
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.robust_moments import RobustMoments
@@ -24,6 +25,7 @@ from camac_dra.rllib.auction_episodes import AuctionEpisodes
 from camac_dra.rllib.episodes import ArrayEpisodes, without_mask
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
+_MOMENTS = "observation_moments"  # key of the env runners' metrics
 _NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
 
 
@@ -117,6 +119,8 @@ class ObservationScaling(RLlibCallback):
         for name, parts in by_module.items():
             stacked = torch.from_numpy(np.concatenate(parts))
             actors[name].observation_scaler.record(stacked.reshape(-1, *actors[name].input_shape))
+        if _samples_during_learning(env_runner.config):
+            env_runner.metrics.log_value(_MOMENTS, _pop_moments(env_runner), reduce="item_series")
 
     def on_train_result(self, *, algorithm: Any, result: Any = None, **kwargs: Any) -> None:
         """Merge the moments from all env runners and apply them to the networks that are being trained.
@@ -124,20 +128,20 @@ class ObservationScaling(RLlibCallback):
         Raises:
             TrainingDivergedError: an observation was not finite; the scaling is left unchanged.
         """
-        results = (result or {}).get(LEARNER_RESULTS, {})
+        result = result or {}
+        results = result.get(LEARNER_RESULTS, {})
         updated = {name for name, metrics in results.items() if metrics.get(NUM_MODULE_STEPS_TRAINED, 0) > 0}
         trained = _on_learners(algorithm, lambda learner: _trained_moments(learner, updated))
         for name, current in trained.items():
             if not _are_equal(current, self._applied.get(name)):
                 self._moments[name] = RobustMoments.from_running_moments(current)
         changed = set()
-        runners = algorithm.env_runner_group
-        # APPO's and IMPALA's runners are in the middle of fragments. Only the first moments are awaited.
-        overlaps = bool(self._applied) and isinstance(algorithm, IMPALA) and runners.num_remote_env_runners()
-        if overlaps:
-            reports = runners.foreach_env_runner_async_fetch_ready(_pop_moments, tag="observation_moments")
+        groups = [algorithm.eval_env_runner_group]
+        if _samples_during_learning(algorithm.config):
+            reports = force_list(result.get(ENV_RUNNER_RESULTS, {}).pop(_MOMENTS, None))
         else:
-            reports = runners.foreach_env_runner(_pop_moments)
+            reports = algorithm.env_runner_group.foreach_env_runner(_pop_moments)
+            groups.append(algorithm.env_runner_group)
         for runner_moments in reports:
             for name, sampled in runner_moments.items():
                 if isinstance(sampled, TrainingDivergedError):
@@ -148,9 +152,16 @@ class ObservationScaling(RLlibCallback):
         if changed:
             moments = {name: self._moments[name].without_outliers() for name in changed}
             self._applied |= _on_learners(algorithm, lambda learner: _apply_moments(learner.module, moments))
-            # Runners that are not awaited get the moments with their next weights.
-            for group in filter(None, (None if overlaps else runners, algorithm.eval_env_runner_group)):
+            for group in filter(None, groups):
                 group.foreach_env_runner(lambda runner: _apply_moments(runner.module, moments))
+
+
+def _samples_during_learning(config: Any) -> bool:
+    """Return whether the env runners are APPO's or IMPALA's, which are always in the middle of a fragment.
+
+    Nothing may wait for them, so their moments travel with their metrics, and return with their weights.
+    """
+    return isinstance(config, IMPALAConfig) and config.num_env_runners > 0 and not config.in_evaluation
 
 
 def _on_learners(

@@ -25,6 +25,7 @@ def scale(runner: Any, samples: list[Any]) -> None:
     """Invoke the callback as an algorithm would if its only env runner had returned these samples."""
     learner = SimpleNamespace(module=runner.module, should_module_be_updated=lambda *_: True)
     algorithm = SimpleNamespace(
+        config=runner.config,
         eval_env_runner_group=None,
         env_runner_group=SimpleNamespace(foreach_env_runner=lambda call: [call(runner)]),
         learner_group=SimpleNamespace(
