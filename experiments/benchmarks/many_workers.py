@@ -6,7 +6,7 @@ figures come from the simulator's own log of steps:
 
 - speedup: the duration of all steps, over the time from the first step to the end of the command.
 - alone: the duration of the steps in those two-second windows in which only one process made steps.
-- busy: the workers' share of time in steps, from the first step to the last iteration.
+- busy: the workers' share of time in steps, from their first step to the last iteration.
 
 Networks, learning and Ray run on the machine's real cores, and there are no network delays.
 """
@@ -151,13 +151,14 @@ def measure(case: Case, seed: int, folder: Path) -> Run:
     in_worker = processes != driver.pid
     curve = EventAccumulator(str(folder / "run")).Reload().Scalars(f"timing/{WAITING_SHARE}")
     trained = curve[-1].wall_time
+    workers_began = starts[in_worker].min()
     rows = json.loads((folder / "run" / "comparison.json").read_text())["rows"]
     return Run(
         seconds=ended - first,
         training_seconds=trained - first,
         speedup=durations.sum() / (ended - first),
         alone_seconds=seconds_alone(processes, starts, durations),
-        busy=durations[in_worker & (starts < trained)].sum() / case.workers / (trained - first),
+        busy=durations[in_worker & (starts < trained)].sum() / case.workers / (trained - workers_began),
         waiting_share=float(np.median([point.value for point in curve])),
         megabytes_per_worker=float(np.mean([memory[int(pid)] for pid in set(processes[in_worker])])) / 1e6,
         driver_cores_per_worker=driver_seconds / (ended - first) / case.workers,
