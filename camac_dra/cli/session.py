@@ -14,11 +14,11 @@ from camac_dra.training.persistence.stores import check_no_credentials, is_url, 
 from camac_dra.utils.cluster.ray_settings import job_address, persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
     from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 
 def prepare_session(*, quiet: bool) -> Display:

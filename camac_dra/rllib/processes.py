@@ -86,8 +86,10 @@ class AlgorithmProcesses:
         """Describe the lost process that may have caused ``error``, or return None if there is none."""
         if isinstance(error, CamacError):
             return None
-        if loss := self._watch.first_loss():
+        if loss := self._watch.first_loss(self._known_restarts):
             return loss
+        if self._algorithm is None and self._config.num_learners and isinstance(error, TimeoutError):
+            return "a learner, for which no machine has room"  # Ray Train waits 100 s for that
         unreachable = isinstance(error, (RayActorError, ObjectLostError))
         if unreachable and not getattr(error, "actor_init_failed", False):
             return f"the connection to a process ({in_short(error)})"

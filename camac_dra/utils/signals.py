@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import _thread
 import signal
+import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
@@ -109,7 +110,10 @@ class Interrupter:
         with self._lock:
             if self._calling:
                 self._interrupted = True
-                _thread.interrupt_main()
+                if sys.platform == "win32":
+                    _thread.interrupt_main()
+                else:  # only a real signal ends a blocking system call
+                    signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
 
 def _in_main_thread() -> bool:

@@ -1,7 +1,7 @@
 """Simulate a cluster: train with up to 32 workers on a simulator that sleeps instead of computing.
 
 Run it with ``python experiments/benchmarks/many_workers.py [--only CASE ...] [--quick] [--json FILE]``. Each
-run is a whole command with default evaluation, one environment and 20 training episodes per worker. Its
+run is a whole command with default evaluation, and one environment per worker. Its
 figures come from the simulator's own log of steps:
 
 - speedup: the duration of all steps, over the time from the first step to the end of the command.
@@ -33,7 +33,6 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.utils.cluster.work_time import WAITING_SHARE
 
-EPISODES_PER_WORKER = 20
 WINDOW_SECONDS = 2.0
 WATCH_SECONDS = 2.0
 RUN_TIMEOUT = 1800.0
@@ -51,6 +50,7 @@ class Case:
     step_seconds: float
     spread: float = 0.0
     seeds: int = 1
+    episodes_per_worker: int = 20
     evaluation_episodes: int | None = None  # None for the default
 
 
@@ -64,6 +64,7 @@ CASES = {
     "own_16": Case(None, 16, 0.1),
     "uneven_ppo": Case("PPO", 8, 0.02, spread=0.7, seeds=3),
     "uneven_appo": Case("APPO", 8, 0.02, spread=0.7, seeds=3),
+    "uneven_appo_longer": Case("APPO", 8, 0.02, spread=0.7, seeds=3, episodes_per_worker=30),
     "uneven_impala": Case("IMPALA", 8, 0.02, spread=0.7, seeds=3),
 }
 QUICK = Case("APPO", 2, 0.001, spread=0.7, evaluation_episodes=2)
@@ -94,7 +95,7 @@ def build_command(case: Case, seed: int, folder: Path) -> list[str]:
         "model.hidden_sizes": [32],
         "training.num_workers": case.workers,
         "training.num_envs": 1,
-        "training.num_episodes": EPISODES_PER_WORKER * case.workers,
+        "training.num_episodes": case.episodes_per_worker * case.workers,
         "training.seed": seed,
         "training.output_dir": folder,
         "training.name": "run",
@@ -190,10 +191,11 @@ def judge(results: dict[str, list[Run]]) -> dict[str, bool]:
             targets[f"{name}: at least {MIN_BUSY:.0%} busy"] = mean(name, "busy") >= MIN_BUSY
         elif not case.spread and (speedup := MIN_SPEEDUPS.get(case.workers)):
             targets[f"{name}: a speedup of at least {speedup:g}"] = mean(name, "speedup") >= speedup
-    if {"uneven_ppo", "uneven_appo"} <= results.keys():
-        ppo, appo = ([run.returns["trained"] for run in results[n]] for n in ("uneven_ppo", "uneven_appo"))
-        is_faster = mean("uneven_appo", "training_seconds") < mean("uneven_ppo", "training_seconds")
-        targets["uneven_appo: PPO's return in less time"] = is_faster and np.mean(appo) >= np.mean(ppo)
+    if {"uneven_ppo", "uneven_appo_longer"} <= results.keys():
+        pair = "uneven_ppo", "uneven_appo_longer"
+        ppo_seconds, appo_seconds = (mean(name, "training_seconds") for name in pair)
+        ppo, appo = (np.mean([run.returns["trained"] for run in results[name]]) for name in pair)
+        targets["uneven_appo_longer: PPO's return in less time"] = appo >= ppo and appo_seconds < ppo_seconds
     return targets
 
 

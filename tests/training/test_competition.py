@@ -15,7 +15,7 @@ from camac_dra.run import main
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.evaluation.competition import Champion, competitive_metrics, find_sides
+from camac_dra.training.evaluation.competition import Champion, find_sides, plan_competitive_metrics
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.studies import benchmark, search
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
@@ -25,6 +25,10 @@ from camac_dra.utils.reporting.progress import Display
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
 from tests.training.test_foreign_training import foreign
+
+
+def competitive_metrics(*arguments):
+    return plan_competitive_metrics(*arguments, isolated=False)()
 
 
 def nim(folder, **settings):

@@ -214,7 +214,7 @@ def test_errors_are_those_of_one_process(actors, log):
     ("fault", "once"), [("die", True), ("die", False), ("freeze", True), ("refuse", False)]
 )
 def test_episodes_of_a_lost_worker_are_played_again(ray_session, log, monkeypatch, caplog, fault, once):
-    monkeypatch.setattr(job_queue, "PATIENCE_SECONDS", 1.0 if fault == "freeze" else 600.0)
+    monkeypatch.setattr(job_queue, "CHECK_SECONDS", 1.0)
     monkeypatch.setattr(job_queue, "CLOSE_SECONDS", 0.0)
     trigger = log.with_name("trigger")
     trigger.touch()
@@ -233,6 +233,17 @@ def test_episodes_of_a_lost_worker_are_played_again(ray_session, log, monkeypatc
     assert ("no licence on this node" if fault == "refuse" else "played again elsewhere") in caplog.text
 
 
+def test_job_waits_for_a_busy_worker(actors, monkeypatch, caplog):
+    """As APPO's runners do, the workers finish other calls first."""
+    monkeypatch.setattr(job_queue, "CHECK_SECONDS", 0.0)
+    for actor in actors:
+        actor.__ray_call__.remote(lambda _: time.sleep(3))
+    with on(actors):
+        pids = spreading.current_queue().submit(os.getpid, [()] * len(actors))()
+    assert os.getpid() not in pids
+    assert "played again" not in caplog.text
+
+
 def endless(started: Path) -> None:
     started.touch()
     while True:
@@ -243,7 +254,7 @@ def endless(started: Path) -> None:
 def test_time_limit_ends_the_wait_and_frees_the_workers(actors, ray_session, tmp_path, monkeypatch):
     started = [tmp_path / str(index) for index in range(WORKERS)]
     with on(actors), time_limit(float("inf")) as limit:  # as in training, until a signal shortens it
-        results = spreading.current_queue().submit(endless, [(path,) for path in started], 600.0)
+        results = spreading.current_queue().submit(endless, [(path,) for path in started])
         monkeypatch.setattr(
             job_queue, "advance_stage", lambda _: all(map(Path.exists, started)) and limit.shorten(0)
         )

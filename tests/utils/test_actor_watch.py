@@ -13,7 +13,7 @@ import pytest
 import ray
 from ray.exceptions import ActorDiedError
 
-from camac_dra.utils.cluster import actor_watch
+from camac_dra.utils.cluster import actor_watch, ray_internals
 from camac_dra.utils.cluster.actor_watch import ActorWatch
 
 pytestmark = [pytest.mark.usefixtures("ray_cluster"), pytest.mark.slow]
@@ -62,7 +62,7 @@ def test_an_actor_without_room_is_given_up(monkeypatch: pytest.MonkeyPatch, requ
     actor = Subject.options(num_cpus=1000).remote()
     with pytest.raises(ActorDiedError, match=r"ray\.kill"):
         ray.get(actor.__ray_ready__.remote(), timeout=120)
-    assert watch.lost == "the room for a Subject, which could not start"
+    assert watch.lost == "a Subject, for which no machine has room"
 
 
 def test_an_error_in_a_constructor_is_no_loss(watch: ActorWatch) -> None:
@@ -79,3 +79,18 @@ def test_later_actors_are_left_alone(watch: ActorWatch) -> None:
     watch.kill_all()
     ray.get(actor.__ray_ready__.remote(), timeout=120)
     ray.kill(actor)
+
+
+def test_watch_outlasts_a_failed_check(watch: ActorWatch, monkeypatch: pytest.MonkeyPatch) -> None:
+    failures = [ConnectionError()]
+
+    def job_actors() -> Any:
+        if failures:
+            raise failures.pop()
+        return ray_internals.job_actors()
+
+    monkeypatch.setattr(actor_watch, "job_actors", job_actors)
+    actor = Subject.remote("suspension")
+    with pytest.raises(ActorDiedError, match=r"ray\.kill"):
+        ray.get(actor.__ray_ready__.remote(), timeout=120)
+    assert not failures

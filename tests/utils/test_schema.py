@@ -97,7 +97,7 @@ def test_conditions_for_a_setting_to_apply_refer_to_known_configuration_paths() 
     assert {condition.path for condition in If} - settings().keys() == {
         "learns",
         "model.network",
-        "rllib_recurrent_size",
+        "_rllib_recurrent_size",
         "environment.dynamics.family",
     }
 

@@ -38,11 +38,13 @@ def plan_job(job: BaselineJob, config: Config) -> Planned[Result]:
     """Plan `run_job`. A worker may compute the result, but only this process uses the cache."""
     if current_queue() is None or is_cached(job, config):
         return partial(run_job, job, config)
-    return partial(run_job, job, config, offload(partial(_compute, job, config), is_complete))
+    file = _cache_file(job, config)
+    planned = offload(partial(_compute, job, config), is_complete)
+    return lambda: _cached(planned(), file, job, config)
 
 
-def run_job(job: BaselineJob, config: Config, planned: Planned[Result] | None = None) -> Result:
-    """Return a job's result from the cache, or compute it unless it is ``planned``, and cache it.
+def run_job(job: BaselineJob, config: Config) -> Result:
+    """Return a job's result from the cache, or compute and cache it.
 
     The optimum may use half of ``evaluation_time_limit``. If that limit is zero, the cache is not read.
 
@@ -52,7 +54,11 @@ def run_job(job: BaselineJob, config: Config, planned: Planned[Result] | None = 
     file = _cache_file(job, config)
     if file is not None and (cached := load(file)) is not None:
         return cached
-    result = _compute(job, config) if planned is None else planned()
+    return _cached(_compute(job, config), file, job, config)
+
+
+def _cached(result: Result, file: Path | None, job: BaselineJob, config: Config) -> Result:
+    """Store a result in ``file``, which was the job's when its computation began, and return it."""
     # The file name differs if the data or the code changed during the computation.
     if file is not None and is_complete(result) and file == _cache_file(job, config):
         store(file, result)

@@ -173,17 +173,10 @@ def _plan_self_play(problem: EnvironmentConfig, row: PolicyRow) -> Planned[list[
 
 @dataclass(frozen=True)
 class Champion:
-    """The best policy of a run so far, with the ``lead`` that `competitive_metrics` gave it."""
+    """The best policy of a run so far, with the ``lead`` that `plan_competitive_metrics` gave it."""
 
     policy: JointPolicy
     lead: float
-
-
-def competitive_metrics(
-    policy: JointPolicy, champion: Champion | None, problem: EnvironmentConfig, num_episodes: int, seed: int
-) -> dict[str, float]:
-    """Return the result of `plan_competitive_metrics`."""
-    return plan_competitive_metrics(policy, champion, problem, num_episodes, seed, isolated=False)()
 
 
 def plan_competitive_metrics(

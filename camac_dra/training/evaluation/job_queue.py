@@ -16,14 +16,15 @@ from ray.exceptions import RayError
 from camac_dra.training.evaluation.job_runner import Outcome, end_spare_processes, run_in_worker
 from camac_dra.training.evaluation.progress import advance_stage, unreported
 from camac_dra.training.global_generators import preserved_global_generators
+from camac_dra.utils.cluster.actor_watch import silent_actors
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import check_time_left, seconds_left, time_limit
 
 POLL_SECONDS = 0.5
-PATIENCE_SECONDS = 30.0  # for a job, on top of `PATIENCE_FACTOR` times its expected or the longest duration
-PATIENCE_FACTOR = 5.0
+CHECK_SECONDS = 15.0  # between health checks of the actors that owe a result
+TRANSFER_SECONDS = 30.0  # for a result that is ready
 CLOSE_SECONDS = 2.0
 
 T = TypeVar("T")
@@ -35,7 +36,6 @@ logger = logging.getLogger(__name__)
 class _Job:
     function: bytes  # pickled
     arguments: tuple[Any, ...]
-    seconds: float  # expected
     deadline: float  # of the time limit under which it was planned, on the `time.monotonic` clock
     outcome: Outcome | None = None
 
@@ -44,8 +44,7 @@ class _Job:
 class _Call:
     job: _Job
     actor: Any
-    started: float
-    is_abandoned: bool = False  # overdue or cancelled
+    is_abandoned: bool = False  # given to another actor, or cancelled
 
 
 class JobQueue:
@@ -63,20 +62,20 @@ class JobQueue:
         self._calls: dict[ray.ObjectRef, _Call] = {}
         self._used: set[Any] = set()  # actors that have had a job
         self._lost: set[Any] = set()  # actors whose call has failed in the current evaluation
-        self._slowest = 0.0  # longest job so far, in seconds
+        self._checked = time.monotonic()
         self._has_reported = False
 
     def submit(
-        self, function: Callable[..., T], arguments: Sequence[tuple[Any, ...]], seconds: float
+        self, function: Callable[..., T], arguments: Sequence[tuple[Any, ...]]
     ) -> Callable[[], list[T]]:
-        """Queue a call of about ``seconds`` for each tuple of ``arguments``, under the active time limit.
+        """Queue a call for each tuple of ``arguments``, under the active time limit.
 
         Returns a function that waits for their results, while it keeps the actors busy with later jobs.
         """
         if not self.waiting and all(call.is_abandoned for call in self._calls.values()):
             self._lost.clear()  # RLlib restarts an actor under the same handle
         pickled = cloudpickle.dumps(function)
-        jobs = [_Job(pickled, each, seconds, time.monotonic() + seconds_left()) for each in arguments]
+        jobs = [_Job(pickled, each, time.monotonic() + seconds_left()) for each in arguments]
         self.waiting += jobs
         return partial(self._results, function, jobs)
 
@@ -89,11 +88,9 @@ class JobQueue:
         for actor in self._actors():
             if self.waiting and actor not in unavailable:
                 job = self.waiting.pop(0)
-                now = time.monotonic()
-                ref = actor.__ray_call__.remote(
-                    run_in_worker, job.function, job.arguments, job.deadline - now
-                )
-                self._calls[ref] = _Call(job, actor, now)
+                seconds = job.deadline - time.monotonic()
+                ref = actor.__ray_call__.remote(run_in_worker, job.function, job.arguments, seconds)
+                self._calls[ref] = _Call(job, actor)
                 self._used.add(actor)
         self.min_seconds = 0.0
 
@@ -134,18 +131,19 @@ class JobQueue:
         for ref in ready:
             call = self._calls.pop(ref)
             try:
-                outcome: Outcome = ray.get(ref, timeout=PATIENCE_SECONDS)
+                outcome: Outcome = ray.get(ref, timeout=TRANSFER_SECONDS)
             except RayError as error:
                 if not call.is_abandoned:
                     self._lost.add(call.actor)
                     self._requeue(call, in_short(error))
             else:
-                self._slowest = max(self._slowest, outcome.seconds)
                 call.job.outcome = call.job.outcome or outcome
-        for call in self._calls.values():
-            waited = time.monotonic() - call.started
-            if waited > PATIENCE_SECONDS + PATIENCE_FACTOR * max(call.job.seconds, self._slowest):
-                self._requeue(call, f"no answer in {waited:.0f} s")
+        if time.monotonic() - self._checked > CHECK_SECONDS:
+            silent = silent_actors([call.actor for call in self._calls.values() if not call.is_abandoned])
+            for call in self._calls.values():
+                if call.actor in silent:
+                    self._requeue(call, "it does not respond")
+            self._checked = time.monotonic()
         self.waiting = [job for job in self.waiting if job.outcome is None]
 
     def _requeue(self, call: _Call, reason: str) -> None:

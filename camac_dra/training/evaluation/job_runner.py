@@ -33,7 +33,6 @@ class Outcome:
     result: Any = None
     failure: str | None = None
     warnings: list[str] = field(default_factory=list)
-    seconds: float = 0.0
 
 
 class _UntilCancelled(TimeLimit):
@@ -62,7 +61,7 @@ def run_in_worker(actor: object, function: bytes, arguments: tuple[Any, ...], se
         return Outcome(failure=f"{type(error).__name__}: {error}")
     finally:
         WORK_CLOCK.add(time.monotonic() - started)
-    return Outcome(result, None, [record.getMessage() for record in records], time.monotonic() - started)
+    return Outcome(result, None, [record.getMessage() for record in records])
 
 
 def end_spare_processes(actor: object) -> None:

@@ -24,7 +24,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.time_limit import check_time_left
 
-GLANCE_SECONDS = 0.3  # of random play, from which the duration of an episode is extrapolated
+PROBE_SECONDS = 0.3  # of random play, from which the duration of an episode is extrapolated
 
 
 @dataclass(frozen=True)
@@ -107,7 +107,7 @@ def is_repeatable(factory: ForeignFactory, seed: int) -> bool:
 
 
 @dataclass(frozen=True)
-class Glance:
+class TimingProbe:
     """The beginning of an episode of random play in a new instance, with its timing.
 
     Attributes:
@@ -120,40 +120,40 @@ class Glance:
     recording: _Recording | None = None
 
 
-_glances: dict[Hashable, Glance] = {}  # by factory
+_timings: dict[Hashable, TimingProbe] = {}  # by factory
 _independent: dict[Hashable, bool] = {}
 
 
 @preserved_global_generators()
-def glance_at(factory: ForeignFactory) -> Glance:
-    """Play for `GLANCE_SECONDS`, once per process. An unfinished episode counts at its full length."""
-    if factory.key not in _glances:
+def probe_timing(factory: ForeignFactory) -> TimingProbe:
+    """Play for `PROBE_SECONDS`, once per process. An unfinished episode counts at its full length."""
+    if factory.key not in _timings:
         try:
             env = _isolated(factory, 1, 0)
             times: list[float] = []  # before the reset, and before each step
 
             def goes_on() -> bool:
                 times.append(time.perf_counter())
-                return times[-1] - times[1] < GLANCE_SECONDS
+                return times[-1] - times[1] < PROBE_SECONDS
 
             times.append(time.perf_counter())
             recording = _record(env, goes_on)
         except ConfigurationError:  # the evaluation reports it
-            return Glance()
+            return TimingProbe()
         steps = len(times) - 2
         length = len(recording.actions) if recording.is_whole else factory.max_episode_length or steps
         start = times[1] - times[0]
-        _glances[factory.key] = Glance(
+        _timings[factory.key] = TimingProbe(
             start + length * (times[-1] - times[1]) / max(1, steps), start, recording
         )
-    return _glances[factory.key]
+    return _timings[factory.key]
 
 
 @preserved_global_generators()
 def are_independent(factory: ForeignFactory) -> bool:
-    """Return whether an instance repeats the `glance_at` after another has come and gone. Warn if not."""
+    """Return whether an instance repeats the `probe_timing` after another has come and gone. Warn if not."""
     if factory.process_timeout is None and factory.key not in _independent:
-        recording = glance_at(factory).recording
+        recording = probe_timing(factory).recording
         assert recording is not None
 
         def disturb() -> None:

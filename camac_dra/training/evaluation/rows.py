@@ -1,7 +1,7 @@
 """The episodes of one policy or baseline in a third-party environment, in this process or in parts.
 
 A part plays exactly as in the whole row. A policy therefore acts on a batch of the full size, in which the
-part's episodes have their usual places: both its rounding and its random numbers depend on them.
+part's episodes have their usual indices: both its rounding and its random numbers depend on them.
 
 Axes: B parallel environments, K metrics, N agents.
 """
@@ -31,7 +31,7 @@ from camac_dra.training.evaluation.reuse import (
     are_independent,
     close_kept_instances,
     evaluation_environment,
-    glance_at,
+    probe_timing,
 )
 from camac_dra.training.evaluation.spreading import CHEAP_SECONDS, Planned, can_send, current_queue, dispatch
 from camac_dra.training.evaluation.third_party_result import EpisodeReturns
@@ -83,13 +83,13 @@ class _Row(ABC):
         queue = current_queue()
         if queue is None or not self._can_split() or not _repays_workers(self.factory, self.num_episodes):
             return self._play_whole
-        glance = glance_at(self.factory)
+        timing = probe_timing(self.factory)
         size = math.ceil(self.num_episodes / queue.num_workers)
         if self.factory.process_timeout is None:  # otherwise a part's episodes run at the same time
-            seconds = max(MIN_PART_SECONDS, STARTS_PER_PART * glance.start_seconds)
-            size = min(size, math.ceil(seconds / glance.episode_seconds))
+            seconds = max(MIN_PART_SECONDS, STARTS_PER_PART * timing.start_seconds)
+            size = min(size, math.ceil(seconds / timing.episode_seconds))
         parts = [(batch[i : i + size],) for batch in self._divisions() for i in range(0, len(batch), size)]
-        results = queue.submit(self._play_part, parts, size * glance.episode_seconds)
+        results = queue.submit(self._play_part, parts)
         return lambda: self._merge(results())
 
     @cached_property
@@ -181,12 +181,12 @@ class PolicyRow(_Row):
             view = _FullBatch(env, (np.arange(self._batch_size) - start).clip(0, len(episodes) - 1))
             return self._play(env, view, episodes.start, slice(start, start + len(episodes)))
 
-    def _play(self, env: ThirdPartyEnvironment, view: Any, first: int, places: slice) -> EpisodeReturns:
+    def _play(self, env: ThirdPartyEnvironment, view: Any, first: int, indices: slice) -> EpisodeReturns:
         self.policy.seed(batch_seed(self.seed, first // self._batch_size))
         env.reset()
         self.policy.begin(view)
         return self._play_batch(
-            self.policy.name, env, first, lambda: env.step(self.policy.actions_in(view)[places])
+            self.policy.name, env, first, lambda: env.step(self.policy.actions_in(view)[indices])
         )
 
 
@@ -273,7 +273,7 @@ def plan_probe(probe: Callable[[], T], factory: ForeignFactory, num_episodes: in
     queue = current_queue()
     if queue is None or not can_send(probe) or not _repays_workers(factory, num_episodes):
         return probe
-    results = queue.submit(probe, [()], num_episodes * glance_at(factory).episode_seconds)
+    results = queue.submit(probe, [()])
     return lambda: results()[0]
 
 
@@ -282,7 +282,7 @@ def _repays_workers(factory: ForeignFactory, num_episodes: int) -> bool:
     queue = current_queue()
     if queue is None or factory.batched:
         return False
-    seconds = glance_at(factory).episode_seconds
+    seconds = probe_timing(factory).episode_seconds
     is_cheap = max(num_episodes, USUAL_EPISODES) * seconds < CHEAP_SECONDS
     return not is_cheap and num_episodes * seconds >= queue.min_seconds and are_independent(factory)
 

@@ -25,7 +25,6 @@ Planned: TypeAlias = Callable[[], T]
 """Returns a result, after computing it or waiting for it. Call it once."""
 
 CHEAP_SECONDS = 2.0  # a row that takes less stays in the main process
-UNMEASURED_SECONDS = 20.0  # the expected duration of a job that `offload` has cut short
 
 _queue: ContextVar[JobQueue | None] = ContextVar("evaluation_jobs", default=None)
 
@@ -101,5 +100,5 @@ def offload(job: Callable[[], T], is_complete: Callable[[T], bool] = lambda resu
             return lambda: result
     if not can_send(job):
         return job
-    results = queue.submit(job, [()], UNMEASURED_SECONDS)
+    results = queue.submit(job, [()])
     return lambda: results()[0]

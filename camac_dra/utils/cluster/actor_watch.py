@@ -1,25 +1,26 @@
 """Detection of silent Ray actors, for libraries that wait for their actors without a deadline.
 
 Ray takes up to a minute to notice a lost machine, and never notices a suspended process. A call cannot tell
-either from a busy actor, because it queues behind the actor's work. The watch therefore greets each actor's
+either from a busy actor, because it queues behind the actor's work. The watch therefore checks each actor's
 gRPC server, which answers whatever the actor's Python code is doing. Killing an actor ends all waits for it.
 """
 
 from __future__ import annotations
 
+import errno
 import logging
 import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
 import ray
 from ray.actor import ActorHandle
 
 from camac_dra.utils.cluster.nodes import node_name
-from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id, kill_actor, own_actors
+from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id, job_actors, kill_actor
 from camac_dra.utils.cluster.ray_session import HTTP2_PREFACE
 from camac_dra.utils.cluster.ray_settings import unresponsive_nodes
 
@@ -27,6 +28,7 @@ CHECK_INTERVAL = 2.0  # seconds
 ANSWER_TIMEOUT = 4.0  # seconds
 MAX_MISSED = 4  # consecutive checks that an actor may leave unanswered
 PLACEMENT_TIMEOUT = 600.0  # seconds for Ray to find room for an actor, before `ActorWatch.started`
+LOCAL_ERRORS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}  # which say nothing of an actor
 
 logger = logging.getLogger(__name__)
 
@@ -48,7 +50,7 @@ class ActorWatch:
         self.restarts = Counter[str]()
         self._role = role
         self._essential = essential
-        self._earlier = {actor.id for actor in own_actors()}
+        self._earlier = {actor.id for actor in job_actors()}
         self._ids: set[str] | None = None  # known once `started`
         self._nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
         self._responsive = self._nodes.keys() - unresponsive_nodes()
@@ -63,11 +65,16 @@ class ActorWatch:
         """Limit the watch to the actors that exist now, and ``latecomers``, which Ray may not list yet."""
         self._ids = {actor.id for actor in self._actors()} | set(map(actor_id, latecomers))
 
-    def first_loss(self) -> str | None:
-        """Describe an actor that has died, has been restarted or does not answer now; None if all is well."""
+    def first_loss(self, known_restarts: Mapping[str, int] | None = None) -> str | None:
+        """Describe an actor that has died or does not answer now; None if all is well.
+
+        ``known_restarts`` counts, by id, the deaths that the caller has dealt with.
+        """
         actors = self._actors()
         silent = _silent(actors)
-        missing = [actor for actor in actors if actor.was_lost or actor in silent]
+        known = Counter(known_restarts)
+        died = [a for a in actors if a.was_lost and (a.dead or a.restarts > known[a.id])]
+        missing = died + silent
         missing.sort(key=self._essential, reverse=True)
         return self.lost or (self._describe(missing[0], missing[0] in silent) if missing else None)
 
@@ -86,7 +93,8 @@ class ActorWatch:
 
     def _actors(self) -> list[ActorRecord]:
         ids = self._ids
-        actors = [a for a in own_actors() if (a.id not in self._earlier if ids is None else a.id in ids)]
+        own = [actor for actor in job_actors() if actor.is_own]
+        actors = [a for a in own if (a.id not in self._earlier if ids is None else a.id in ids)]
         for actor in actors:
             if actor.port:
                 self._first_places.setdefault(actor.id, self._place(actor))
@@ -94,23 +102,29 @@ class ActorWatch:
 
     def _watch(self) -> None:
         while not self._closed.wait(CHECK_INTERVAL) and self._ids != set() and ray.is_initialized():
-            starting = self._ids is None
-            actors = self._actors()
-            self.restarts = Counter({actor.id: actor.restarts for actor in actors})
-            silent = _silent(actors)
-            self._missed = Counter({actor.id: self._missed[actor.id] + 1 for actor in silent})
-            essential = [actor for actor in actors if starting or self._essential(actor)]
-            for actor in actors:
-                gone = self._missed[actor.id] >= MAX_MISSED
-                if actor in essential and (gone or actor.was_lost):
-                    self.lost = self.lost or self._describe(actor, gone)
-                elif self._missed[actor.id] == MAX_MISSED:
-                    logger.warning("Replacing %s", self._describe(actor, silent=True))
-                    kill_actor(actor.id, restart=True)
-                elif starting and not actor.port and not actor.dead and self._room_is_gone():
-                    self.lost = self.lost or f"the room for {self._role(actor)}, which could not start"
-            if self.lost:
-                _kill(essential)
+            try:
+                self._check()
+            except Exception:  # a wait without the watch might never end
+                logger.debug("A check of the actors has failed", exc_info=True)
+
+    def _check(self) -> None:
+        starting = self._ids is None
+        actors = self._actors()
+        self.restarts = Counter({actor.id: actor.restarts for actor in actors})
+        silent = _silent(actors)
+        self._missed = Counter({actor.id: self._missed[actor.id] + 1 for actor in silent})
+        essential = [actor for actor in actors if starting or self._essential(actor)]
+        for actor in actors:
+            gone = self._missed[actor.id] >= MAX_MISSED
+            if actor in essential and (gone or actor.was_lost):
+                self.lost = self.lost or self._describe(actor, gone)
+            elif self._missed[actor.id] == MAX_MISSED:
+                logger.warning("Replacing %s", self._describe(actor, silent=True))
+                kill_actor(actor.id, restart=True)
+            elif starting and not actor.port and not actor.dead and self._room_is_gone():
+                self.lost = self.lost or f"{self._role(actor)}, for which no machine has room"
+        if self.lost:
+            _kill(essential)
 
     def _room_is_gone(self) -> bool:
         dead = {node["NodeID"] for node in ray.nodes() if not node["Alive"]}
@@ -123,6 +137,14 @@ class ActorWatch:
         if silent:
             return f"{self._role(actor)}{self._place(actor)}, which does not respond"
         return f"{self._role(actor)}{self._first_places.get(actor.id, '')}, which has died"
+
+
+def silent_actors(handles: Sequence[ActorHandle]) -> list[ActorHandle]:
+    """Return the actors that leave two checks unanswered. A busy actor answers, however long it works."""
+    ids = set(map(actor_id, handles))
+    suspects = [actor for actor in job_actors() if actor.id in ids] if ids else []
+    silent = {actor.id for actor in _silent(_silent(suspects))}
+    return [handle for handle in handles if actor_id(handle) in silent]
 
 
 def _kill(actors: Iterable[ActorRecord]) -> None:
@@ -148,5 +170,5 @@ def _answers(actor: ActorRecord) -> bool:
             connection.sendall(HTTP2_PREFACE)
             connection.recv(64)
     except OSError as error:
-        return isinstance(error, ConnectionResetError)
+        return isinstance(error, ConnectionResetError) or error.errno in LOCAL_ERRORS
     return True

@@ -228,6 +228,7 @@ class ActorRecord:
     """An entry of Ray's table of actors."""
 
     id: str
+    is_own: bool  # this process has created it
     class_name: str
     node_id: str
     host: str
@@ -238,8 +239,8 @@ class ActorRecord:
     was_lost: bool  # it has died at some time, and not from an error in its constructor
 
 
-def own_actors() -> list[ActorRecord]:
-    """Return the actors that this process has created. The public `list_actors` needs the dashboard."""
+def job_actors() -> list[ActorRecord]:
+    """Return the actors of this Ray job. The public `list_actors` needs the dashboard."""
     from ray._private import state, worker
     from ray.core.generated.gcs_pb2 import ActorTableData
 
@@ -248,6 +249,7 @@ def own_actors() -> list[ActorRecord]:
     return [
         ActorRecord(
             id=row.actor_id.hex(),
+            is_own=row.owner_address.worker_id == this.worker_id,
             class_name=row.class_name,
             node_id=row.address.node_id.hex(),
             host=row.address.ip_address,
@@ -259,17 +261,16 @@ def own_actors() -> list[ActorRecord]:
             or (dead and not row.death_cause.HasField("creation_task_failure_context")),
         )
         for row in map(ActorTableData.FromString, table)
-        if row.owner_address.worker_id == this.worker_id
     ]
 
 
 def actor_id(handle: Any) -> str:
-    """Return the id by which `own_actors` lists an actor. Only the actor itself has a public way to ask."""
+    """Return the id by which `job_actors` lists an actor. Only the actor itself has a public way to ask."""
     return handle._actor_id.hex()
 
 
 def kill_actor(identifier: str, *, restart: bool) -> None:
-    """Kill one of `own_actors`. `ray.kill` needs its handle, which a library may not have returned yet."""
+    """Kill one of `job_actors`. `ray.kill` needs its handle, which a library may not have returned yet."""
     import ray
     from ray._private import worker
 

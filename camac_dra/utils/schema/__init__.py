@@ -135,7 +135,7 @@ class Config(Section):
         return self.environment.factory is not None and supported and self.model.convolution is not False
 
     @property
-    def rllib_recurrent_size(self) -> int | None:
+    def _rllib_recurrent_size(self) -> int | None:
         """``model.recurrent_size`` with RLlib's trainer, which then keeps agents' steps apart, or None."""
         return self.model.recurrent_size if self.training.trainer == "rllib" else None
 
@@ -282,7 +282,7 @@ class Config(Section):
 
     def without_effect(self, path: str, governor: str) -> str:
         """Return the message that the setting at ``path`` has no effect, given the one at ``governor``."""
-        if governor == "rllib_recurrent_size":
+        if governor == "_rllib_recurrent_size":
             return f"{self.without_effect(path, 'model.recurrent_size')} and training.trainer 'rllib'"
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"

@@ -15,7 +15,7 @@ from camac_dra.utils.schema.algorithms import algorithms_with, algorithms_withou
 _NAMES = {  # properties, not settings
     "learns": "the learner",
     "model.network": "the network",
-    "rllib_recurrent_size": "with RLlib's trainer `model.recurrent_size`",
+    "_rllib_recurrent_size": "with RLlib's trainer `model.recurrent_size`",
     "environment.dynamics.family": "`environment.dynamics.kind`",
 }
 _DOTTED = "a dotted path"  # matches any dotted path
@@ -79,7 +79,7 @@ class If(Enum):
     NOT_POLICY_GRADIENT = "model.type", "is not", "policy_gradient"
     # The network
     MLP_POLICY = "model.type", "is", lambda: sorted(algorithms_with("recurrent"))
-    TEAM_IN_BATCH = "rllib_recurrent_size", "is", None
+    TEAM_IN_BATCH = "_rllib_recurrent_size", "is", None
     HEADS = "model.network", "is", "attention", "gnn", "communication"
     ATTENDS = "model.network", "is", "attention", "communication"
     GNN = "model.network", "is", "gnn"
