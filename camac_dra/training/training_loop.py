@@ -253,10 +253,10 @@ class TrainingLoop:
         return status
 
     def _warn_if_too_short_for_workers(self) -> None:
-        """Warn if starting the workers took longer than they could have saved, even with perfect scaling."""
+        """Warn if a new run's workers took longer to start than they could have saved with perfect scaling."""
         workers = self.config.training.num_workers
         saved = (time.monotonic() - self._session_start) * max(1, workers - 1)
-        if workers and self.startup_seconds > saved:
+        if workers and not self._seconds_before and self.startup_seconds > saved:
             self._display.say(
                 "This run was too short to gain from workers: starting them took "
                 f"{duration(self.startup_seconds)}, and even perfect scaling would have saved only "

@@ -8,7 +8,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
-from camac_dra.training.evaluation.spreading import spreading
+from camac_dra.training.evaluation.spreading import is_spread, spreading
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.reporting.progress import Display
@@ -59,3 +59,7 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
 
         with spreading(count, started_actors, MIN_ROW_SECONDS):
             yield
+        if is_spread(count) and not start.cache_info().currsize:
+            display.say(
+                f"No workers were started: no row that they can play was expected to take {MIN_ROW_SECONDS:g} s"
+            )

@@ -67,7 +67,8 @@ class TrainingConfig(Section):
     total_envs: Count | None = setting(
         None,
         "Set the number of environments that the workers divide among themselves, rounding up. If null, it "
-        "is 32, or fewer when there are many agents; with RLlib's trainer, every worker gets that many.",
+        "is 32, or fewer when there are many agents; RLlib's trainer does not divide that default, but gives "
+        "it to every worker.",
         If.DIVIDED_ENVS,
     )
     num_envs: Count | None = setting(
