@@ -84,6 +84,9 @@ class ArrayEnv:
         for stand_in in self._stand_ins:
             stand_in.unwrapped = stand_in
         self.envs = self._stand_ins if vectorized else [env.env for env in core.envs]
+        self._restart = None if vectorized else core.restart
+        if not vectorized:
+            core.defer_resets()
 
     def reset(self, seed: int | None) -> np.ndarray:
         """Start new episodes, and return their observations (B, N, ...)."""
@@ -102,6 +105,13 @@ class ArrayEnv:
             if result.gave_way is not None:
                 self._stand_ins[env_index].gave_way = result.gave_way[index]
         return result
+
+    def restart(self, result: StepResult) -> None:
+        """Reset a user's instances that ``result`` ended, which callbacks must see in their final state."""
+        if self._restart is not None and result.done.any():
+            self.failed = True
+            self._restart(result)
+            self.failed = False
 
 
 class ArrayEnvRunner(ReportingEnvRunner):
@@ -231,12 +241,13 @@ class ArrayEnvRunner(ReportingEnvRunner):
                 ACTIVE: result.active,
             }
             columns.append(outputs | outcomes)
-            observation_steps.append(result.observations.copy())
             assignments.append(self._running.assignment)
             done.append(result.done)
             if result.final_observations is not None:
                 finals.append(result.final_observations)
             self._track_episodes(result)
+            self.env.restart(result)
+            observation_steps.append(result.observations.copy())
             steps = int(result.active.sum()) if by_agent else self.num_envs
             count += int(result.done.sum()) if by_episode else steps
         self._observations = observation_steps[-1]

@@ -187,7 +187,7 @@ class NetworkSpec(RLModuleSpec):
             class_name = getattr(self.module_class, "__name__", None)
             raise CapabilityError(
                 f"rl_module_spec: network_spec supports only RLlib's {supported}, got the module class "
-                f"{class_name}"
+                f"{class_name}. For add_module, pass RLModuleSpec.from_module(algorithm.get_module(...))"
             )
         self.module_class = MODULES.get(self.module_class, self.module_class)
         self.catalog_class = _Catalog

@@ -12,6 +12,7 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from ray.rllib.utils import force_list
 
+from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.modules import MODULES, is_centralized
@@ -105,6 +106,13 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
             f"rl_module_spec: {type(module).__name__} would not see the action masks in the observations. "
             "Build the policy with network_spec"
         )
+    if not is_vectorized(config.env) and not _fits_any_space(module) and not _keeps_spaces(core.spaces):
+        raise CapabilityError(
+            f"rl_module_spec: {type(module).__name__} would get flattened observations or renumbered "
+            "actions. With arrays, your own module needs the same Box of observations and the same action "
+            "space, counted from 0, for all agents. Use network_spec, or a standard configuration such as "
+            "PPOConfig"
+        )
     observations, actions = module.observation_space, module.action_space
     if isinstance(observations, spaces.Dict) and type(module) in MODULES.values():
         observations = next(part for key, part in observations.items() if key != MASK)
@@ -114,6 +122,16 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
     common = core.single_action_space
     if actions != common and not (isinstance(actions, spaces.Box) and actions.shape == common.shape):
         raise _space_error("action_space", name, actions, common)
+
+
+def _fits_any_space(module: Any) -> bool:
+    """Return whether a module is one of ours, one of RLlib's defaults, or RLlib's random one."""
+    origins = ("camac_dra.", "ray.rllib.algorithms.", "ray.rllib.examples.rl_modules.classes.random_rlm")
+    return type(module).__module__.startswith(origins)
+
+
+def _keeps_spaces(common: CommonSpaces) -> bool:
+    return common.keeps_observations and all(own == common.action for own in common.own_actions)
 
 
 def _space_error(setting: str, policy: str, space: Any, common: Any) -> CapabilityError:

@@ -15,7 +15,7 @@ from ray.rllib.utils import force_list
 
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.rllib.episodes import LacksEpisodeData
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import CapabilityError, ConfigurationError
 
 
 class EpisodeSummary(LacksEpisodeData, dict[str, float]):
@@ -81,6 +81,9 @@ class EpisodeSummary(LacksEpisodeData, dict[str, float]):
         """The agents that took part."""
         return set(self.returns)
 
+    def __hash__(self) -> int:  # type: ignore[override]
+        return hash(self.id_)
+
     def __len__(self) -> int:
         return self._length
 
@@ -100,11 +103,23 @@ class EpisodeSummary(LacksEpisodeData, dict[str, float]):
         """Return the episode's wall-clock time."""
         return self._ended - self._started
 
-    def get_rewards(self, indices: int | slice | None = None, agent_ids: Any = None) -> dict[Hashable, Any]:
-        """Return each agent's rewards, one per action, or those at ``indices``."""
+    def get_rewards(
+        self, indices: Any = None, agent_ids: Any = None, *, env_steps: bool = True
+    ) -> dict[Hashable, Any]:
+        """Return each agent's rewards, one per action, or those at ``indices``: an int, a slice or a list.
+
+        Raises:
+            CapabilityError: ``indices`` count ``env_steps``, but an agent has not acted in all of them.
+        """
         agents = self._rewards if agent_ids is None else force_list(agent_ids)
+        rewards = {agent: self._rewards[agent] for agent in agents if agent in self._rewards}
+        if indices is not None and env_steps and any(len(own) != self._length for own in rewards.values()):
+            raise CapabilityError(
+                "episode.get_rewards: with arrays, indices need env_steps=False, which counts each agent's "
+                "own actions, unless the agents act in every step"
+            )
         selected = slice(None) if indices is None else indices
-        return {agent: self._rewards[agent][selected] for agent in agents if agent in self._rewards}
+        return {agent: np.array(own)[selected].tolist() for agent, own in rewards.items()}
 
 
 class RunningEpisodes:

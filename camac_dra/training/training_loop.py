@@ -253,7 +253,7 @@ class TrainingLoop:
         return status
 
     def _warn_if_too_short_for_workers(self) -> None:
-        """Warn if a new run's workers took longer to start than they could have saved with perfect scaling."""
+        """Warn if a new run's workers took longer to start than perfect scaling would have saved."""
         workers = self.config.training.num_workers
         saved = (time.monotonic() - self._session_start) * max(1, workers - 1)
         if workers and not self._seconds_before and self.startup_seconds > saved:

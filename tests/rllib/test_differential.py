@@ -45,6 +45,7 @@ from tests.rllib.differential import (
     LENGTH,
     OBSERVATIONS,
     STEPS,
+    Game,
     Setup,
     SharedEncoder,
     constant,
@@ -296,6 +297,19 @@ def remote_runners(setup: Setup) -> Any:
 # Modules
 
 
+@feature(AS_STOCK)
+def instance_at_the_end_of_its_episode(setup: Setup) -> Any:
+    seen = {}
+
+    def on_episode_end(*, episode: Any, env: Any, env_index: int, **_: Any) -> None:
+        seen[episode] = env.envs[env_index].unwrapped.time, episode.get_rewards([0, -1])
+
+    setup.config.callbacks(on_episode_end=on_episode_end).env_runners(explore=False)
+    setup.with_modules(other=constant(1))
+    setup.sample()
+    return [(time, rewards[1]) for time, rewards in seen.values()]
+
+
 @feature((BOTH, MAIN), envs="allocation")
 def random_opponent(setup: Setup) -> Any:
     setup.with_modules(other=RLModuleSpec(RandomRLModule)).callbacks([ConflictResolution, ObservationScaling])
@@ -440,7 +454,7 @@ def episode_metrics_and_callbacks(setup: Setup) -> Any:
 
     def on_episode_end(*, episode: Any, prev_episode_chunks: Any, env_index: int, **_: Any) -> None:
         sizes = len(episode), episode.env_steps(), episode.agent_steps(), len(prev_episode_chunks)
-        rewards = episode.get_return(), episode.get_rewards(), episode.get_rewards(-1, agent_ids=1)
+        rewards = episode.get_return(), episode.get_rewards(), episode.get_rewards(-1, 1, env_steps=False)
         policies = {agent: episode.module_for(agent) for agent in episode.agent_ids}
         seen.append((env_index, sizes, rewards, policies, episode.is_done, episode.is_terminated))
 
@@ -543,11 +557,21 @@ def with_spaces(setup: Setup, **own: Any) -> Any:
     return setup.config.multi_agent(policies={"main": PolicySpec(), "other": PolicySpec(**own)})
 
 
+class Counting(Game):
+    def __init__(self, config: Any) -> None:
+        super().__init__(config)
+        self.action_spaces = dict.fromkeys(self.possible_agents, spaces.Discrete(3, start=-1))
+
+
 REFUSED: dict[str, Callable[[Setup], Any]] = {
     "output:": lambda s: s.config.offline_data(output=str(s.folder)),
     "clip_actions:": lambda s: s.config.environment(env_config={"continuous": True}, normalize_actions=False),
     "recurrent networks, nor RLlib's use_lstm": lambda s: s.with_modules(
         other=RLModuleSpec(model_config=DefaultModelConfig(use_lstm=True))
+    ),
+    "rl_module_spec: .* renumbered": lambda s: s.with_modules(other=constant(0)).environment(Counting),
+    r"episode\.get_rewards:": lambda s: s.config.environment(env_config={"turns": True}).callbacks(
+        on_episode_end=lambda episode, **_: episode.get_rewards(0)
     ),
     "env_runner_cls:": lambda s: s.config.env_runners(env_runner_cls=MultiAgentEnvRunner),
     "gym_env_vectorize_mode:": lambda s: s.config.env_runners(gym_env_vectorize_mode="async"),

@@ -9,6 +9,7 @@ import signal
 import threading
 import time
 from collections.abc import Iterator
+from functools import cache, partial
 from pathlib import Path
 from typing import Any
 
@@ -160,6 +161,55 @@ def test_slow_episodes_are_recognised_from_their_first_steps(actors, log):
         rows.PolicyRow(simulator(log, pause=0.4), 2, 0, RandomPolicy()).plan()
         assert len(log.read_text().split()) == 3  # one step to time, and two with a second instance
         assert len(spreading.current_queue().waiting) == 2
+
+
+def test_episodes_that_random_play_ends_early_count_at_their_limit(actors, log):
+    factory = ForeignFactory(simulator(log).path, {"log": str(log), "pause": 0.002}, 1000)
+    with on(actors):
+        rows.PolicyRow(factory, 2, 0, RandomPolicy()).plan()
+        assert spreading.current_queue().waiting
+
+
+def counts_in_another_module(env, observations):
+    return watched_simulators.counter(env, observations)
+
+
+@cache
+def cached_generator():
+    return np.random.default_rng(0)
+
+
+def draws_from_a_cache(env, observations):
+    return {agent: int(cached_generator().integers(2)) for agent in env.agents}
+
+
+def repeats(action, env, observations):
+    return dict.fromkeys(env.agents, action)
+
+
+@pytest.mark.usefixtures("expensive")
+@pytest.mark.parametrize(
+    ("baseline", "episodes", "warns"),
+    [
+        (counts_in_another_module, 5, True),
+        (counts_in_another_module, 1, False),
+        (draws_from_a_cache, 5, True),
+        (partial(repeats, 1), 5, False),
+    ],
+)
+def test_baseline_plays_as_in_one_process_wherever_its_state_is(
+    actors, log, caplog, baseline, episodes, warns
+):
+    def play() -> list[float]:
+        watched_simulators.CALLS.clear()
+        cached_generator.cache_clear()
+        return run_baseline("rule", baseline, simulator(log), episodes, 0).reward.tolist()
+
+    warn_once.cache_clear()
+    expected = play()
+    with on(actors):
+        assert play() == expected
+    assert ("rule keeps state" in caplog.text) == warns
 
 
 @pytest.mark.usefixtures("expensive")

@@ -340,3 +340,8 @@ def test_placeholder_for_an_unsaved_lambda_raises_only_when_called() -> None:
 def test_unimportable_saved_function_is_rejected(section: str, name: str) -> None:
     with pytest.raises(ConfigurationError, match=rf"{name}: was __main__\.rule, .* top level of a module"):
         build_config({section: {name: "unimportable:__main__.rule"}})
+
+
+def test_section_for_rllib_warns_of_another_algorithm(caplog):
+    build_config("cloud", {"training.trainer": "rllib", "training.algorithm": "PPO"})
+    assert "is tuned for AuctionPPO" in caplog.text

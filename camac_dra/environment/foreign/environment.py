@@ -180,6 +180,18 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             ]
         )
 
+    def defer_resets(self) -> None:
+        """Leave finished instances in their final state until `restart`."""
+        self._autoreset = False
+
+    def restart(self, result: StepResult) -> None:
+        """Begin new episodes in the environments that a step has ended, and update its ``result``."""
+        ended = np.flatnonzero(result.done).tolist()
+        for env_index in ended:
+            self.copies[env_index].submit("reset", draw_seed(self._rng))
+        self._await_resets(ended)
+        result.observations, result.present = self._finite_observations(), self.present
+
     def own_views(self) -> list[tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]]:
         """Return each environment with copies of its latest observations and infos by agent."""
         return [copy.view() for copy in self.copies]

@@ -61,5 +61,5 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
             yield
         if is_spread(count) and not start.cache_info().currsize:
             display.say(
-                f"No workers were started: no row that they can play was expected to take {MIN_ROW_SECONDS:g} s"
+                f"No workers were started: no row for them was expected to take {MIN_ROW_SECONDS:g} s"
             )

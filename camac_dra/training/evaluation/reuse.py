@@ -126,7 +126,7 @@ _independent: dict[Hashable, bool] = {}
 
 @preserved_global_generators()
 def probe_timing(factory: ForeignFactory) -> TimingProbe:
-    """Play for `PROBE_SECONDS`, once per process. An unfinished episode counts at its full length."""
+    """Play for `PROBE_SECONDS`, once per process. An episode counts at its greatest length."""
     if factory.key not in _timings:
         try:
             env = _isolated(factory, 1, 0)
@@ -141,7 +141,7 @@ def probe_timing(factory: ForeignFactory) -> TimingProbe:
         except ConfigurationError:  # the evaluation reports it
             return TimingProbe()
         steps = len(times) - 2
-        length = len(recording.actions) if recording.is_whole else factory.max_episode_length or steps
+        length = factory.max_episode_length or steps  # a good policy may last much longer than random play
         start = times[1] - times[0]
         _timings[factory.key] = TimingProbe(
             start + length * (times[-1] - times[1]) / max(1, steps), start, recording

@@ -8,22 +8,22 @@ Axes: B parallel environments, K metrics, N agents.
 
 from __future__ import annotations
 
-import inspect
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing
 from dataclasses import dataclass
+from enum import Enum, auto
 from functools import cached_property, partial
 from typing import Any, Protocol, TypeVar
 
-import cloudpickle
 import numpy as np
 
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, ThirdPartyEnvironment
 from camac_dra.environment.foreign.baselines import Baseline
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy
+from camac_dra.training.evaluation.baseline_state import state_of
 from camac_dra.training.evaluation.episodes import batch_seed
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.training.evaluation.random_play import RandomActions, RandomPolicy
@@ -203,6 +203,13 @@ class _FullBatch:
         return value[self._indices] if is_batch else value
 
 
+class _Unplayed(Enum):
+    """The reason why a baseline's episodes must all be played in order."""
+
+    STATEFUL = auto()  # later episodes may depend on earlier ones
+    IN_MAIN_PROCESS = auto()  # where a part could change the state that the whole row starts from
+
+
 @dataclass(frozen=True)
 class BaselineRow(_Row):
     """The episodes of a baseline function. With the mask ``side`` (N,), the other agents act at random.
@@ -225,20 +232,25 @@ class BaselineRow(_Row):
             env = self._environment_from(0, num_envs)
         return self._play(env, range(self.num_episodes))
 
-    def _play_part(self, episodes: range) -> EpisodeReturns | None:
-        """Return None if the baseline has changed its own state, on which later episodes may depend."""
-        before = _state_of(self.baseline)
+    def _play_part(self, episodes: range) -> EpisodeReturns | _Unplayed:
+        if isinstance(self.baseline, RandomActions):  # it starts each episode afresh
+            return self._play(self._environment_from(episodes.start, 1), episodes)
+        if current_queue() is not None:
+            return _Unplayed.IN_MAIN_PROCESS
+        if (before := state_of(self.baseline)) is None:
+            return _Unplayed.STATEFUL
         results = self._play(self._environment_from(episodes.start, 1), episodes)
-        return results if before is not None and before == _state_of(self.baseline) else None
+        return results if before == state_of(self.baseline) else _Unplayed.STATEFUL
 
-    def _merge(self, parts: Sequence[EpisodeReturns | None]) -> EpisodeReturns:
-        if all(part is not None for part in parts):
-            return super()._merge(parts)
-        warn_once(
-            f"environment.baselines: {self.name} keeps state between calls, so it plays its episodes in "
-            "order in the main process. To use the workers, store its state on the environment"
-        )
-        return self._play_whole()
+    def _merge(self, parts: Sequence[EpisodeReturns | _Unplayed]) -> EpisodeReturns:
+        unplayed = [part for part in parts if isinstance(part, _Unplayed)]
+        if _Unplayed.STATEFUL in unplayed:
+            warn_once(
+                f"environment.baselines: {self.name} keeps state between calls, or uses something that may, "
+                "so it plays its episodes in order in the main process. To use the workers, store its state "
+                "on the environment"
+            )
+        return self._play_whole() if unplayed else super()._merge(parts)
 
     def _play(self, env: ThirdPartyEnvironment, episodes: range) -> EpisodeReturns:
         opponent = RandomPolicy()
@@ -285,18 +297,6 @@ def _repays_workers(factory: ForeignFactory, num_episodes: int) -> bool:
     seconds = probe_timing(factory).episode_seconds
     is_cheap = max(num_episodes, USUAL_EPISODES) * seconds < CHEAP_SECONDS
     return not is_cheap and num_episodes * seconds >= queue.min_seconds and are_independent(factory)
-
-
-def _state_of(baseline: Baseline) -> bytes | None:
-    """Return a baseline pickled by value, with the globals that it uses; None if that is impossible."""
-    if isinstance(baseline, RandomActions):  # it starts each episode afresh
-        return b""
-    with suppress(Exception), ExitStack() as stack:  # pickling can raise anything
-        if (module := inspect.getmodule(baseline)) is not None:
-            cloudpickle.register_pickle_by_value(module)
-            stack.callback(cloudpickle.unregister_pickle_by_value, module)
-        return cloudpickle.dumps(baseline)
-    return None
 
 
 def _concatenate(parts: Sequence[EpisodeReturns], num_episodes: int) -> EpisodeReturns:

@@ -197,6 +197,12 @@ def _apply_rllib_section(
             "model.type yourself. Omit model.type to train with the section's settings"
         )
         return data, origin
+    tuned_for = _raw_value(section, "training", "algorithm")
+    if tuned_for and overrides.get("training.algorithm", tuned_for) != tuned_for:
+        warn_once(
+            f"rllib: this section of {origin.name or 'the configuration'} is tuned for {tuned_for}. With "
+            "another training.algorithm, set at least model.learning_rate and model.gamma too"
+        )
     return _overlaid(data, origin, "rllib", section)
 
 
