@@ -6,6 +6,7 @@ import argparse
 import json
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -62,6 +63,7 @@ def parse_options(description: str, files: Mapping[str, str]) -> tuple[argparse.
         action="store_true",
         help="Train one seed for a few seconds, and evaluate only a few episodes.",
     )
+    parser.add_argument("--small", action="store_true", help="Compare only on the shipped problem.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     for name, help_text in files.items():
         parser.add_argument(f"--{name}", metavar="FILE", help=help_text)
@@ -98,7 +100,7 @@ def run(
     runs = []
     trained: dict[str | None, list[Path]] = {}  # the checkpoints, by size
     with tempfile.TemporaryDirectory() as folder:
-        for variant in (Variant("small"), *variants):
+        for variant in (Variant("small"), *(() if options.small else variants)):
             if (size := variant.training_size) not in trained:
                 trained[size], stats = train_seeds(
                     scenario, options.seeds, f"{folder}/{len(trained)}", options.minutes, settings, size
@@ -136,16 +138,22 @@ def train_seeds(
         checkpoint, stats = train(build_config(path, {**limit, **(settings or {}), **run_settings}, size))
         checkpoints.append(checkpoint)
         runs.append(stats)
-        print(f"seed {seed}: {stats['status']} after {stats['seconds']:.0f} s", flush=True)
+        times = f"{stats['seconds']:.0f} s ({stats['cpu_seconds']:.0f} s of CPU time)"
+        print(f"seed {seed}: {stats['status']} after {times}", flush=True)
     return checkpoints, runs
 
 
 def train(config: Config) -> tuple[Path, dict[str, Any]]:
     """Train one seed, and return its best checkpoint (chosen on training episodes) and run statistics."""
     with Experiment.start(config) as experiment:
+        start = time.process_time()
         status = experiment.train()
-        seconds = experiment.loop.history.seconds
-        stats = {"seed": config.training.seed, "status": status.value, "seconds": seconds}
+        stats = {
+            "seed": config.training.seed,
+            "status": status.value,
+            "seconds": experiment.loop.history.seconds,
+            "cpu_seconds": time.process_time() - start,  # of this process, without workers
+        }
         return Path(experiment.best_checkpoint()), stats
 
 

@@ -33,7 +33,7 @@ from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import run_command
+from camac_dra.utils.command_line import parse_arguments, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -86,9 +86,8 @@ def evaluate_published_cluster(folder: Path, trace: str, checkpoints: list[Path]
     return rows
 
 
-def draw_hosts(trained: RequestPolicy, path: Path) -> None:
+def draw_hosts(trained: RequestPolicy, problem: EnvironmentConfig, path: Path) -> None:
     """Plot each GPU's idle share in a small cluster at the end of an episode. Grey cells have no GPU."""
-    problem = build_config(CONFIG).environment.held_out()
     policies = {"best fit": heuristics_of(problem)["best_fit"](), "trained": trained}
     figure, axes = plt.subplots(1, len(policies), figsize=(9, 4), sharey=True, layout="constrained")
     for axis, (name, policy) in zip(axes, policies.items(), strict=True):
@@ -127,18 +126,21 @@ def main() -> int:
     parser.add_argument(
         "--picture", type=Path, metavar="FILE", help="Plot the idle GPU capacity of a small cluster to FILE."
     )
-    options = parser.parse_args()
+    options, overrides = parse_arguments(parser, sys.argv[1:])
+    if options.folder and overrides:
+        parser.error("settings apply only to the small cluster, so they cannot be combined with a folder")
     seeds = options.seeds or (1 if options.quick else 3)
     quiet_ray()
     with tempfile.TemporaryDirectory() as folder:
         minutes = QUICK_MINUTES if options.quick else MINUTES
-        checkpoints, runs = train_seeds(str(CONFIG), seeds, folder, minutes)
-        config = build_config(CONFIG)
+        checkpoints, runs = train_seeds(str(CONFIG), seeds, folder, minutes, overrides)
+        config = build_config(CONFIG, overrides)
         small = compare_with_baselines(
             checkpoints, config, 2 if options.quick else config.training.evaluation_episodes
         )
         if options.picture is not None:
-            draw_hosts(load_policy_for(checkpoints[0], config.environment.held_out()), options.picture)
+            problem = config.environment.held_out()
+            draw_hosts(load_policy_for(checkpoints[0], problem), problem, options.picture)
         published_results: dict[str, Any] = {}
         if options.folder:
             full = build_config(CONFIG, size="full")
