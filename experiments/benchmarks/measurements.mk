@@ -17,7 +17,7 @@ PRICES ?=
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
-shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain planning enough consensus fast dqn policy_gradient evolution sac
+shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
 alone := job_shop third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
 
@@ -39,6 +39,12 @@ iot := scenarios/iot.py --picture $(OUT)/iot.png
 manufacturing := scenarios/manufacturing.py --picture $(OUT)/manufacturing.png
 smart_grid := scenarios/smart_grid.py --picture $(OUT)/smart_grid.png
 supply_chain := scenarios/supply_chain.py --picture $(OUT)/supply_chain.png
+cloud_rllib := scenarios/cloud.py --training.trainer rllib
+edge_rllib := scenarios/edge.py --small --training.trainer rllib
+iot_rllib := scenarios/iot.py --small --training.trainer rllib
+manufacturing_rllib := scenarios/manufacturing.py --small --training.trainer rllib
+smart_grid_rllib := scenarios/smart_grid.py --small --training.trainer rllib
+supply_chain_rllib := scenarios/supply_chain.py --small --training.trainer rllib
 rllib_learning := rllib.py --only learning
 rllib_speed := rllib.py --only speed
 enough := planning.py --enough gpu_teams

@@ -21,9 +21,17 @@ def run_names() -> dict[str, str | None]:
     names = {}
     with tempfile.TemporaryDirectory() as folder:
         for name, file in SHIPPED.items():
-            for size in (None, *read_config_file(file)[0].get("sizes", ())):
-                with stored(build_config(name, {"training.name": None}, size), folder) as run:
-                    names[f"{name} --size {size}" if size else name] = run.config.training.name
+            data = read_config_file(file)[0]
+            for size, preset in {None: {}, **data.get("sizes", {})}.items():
+                command = f"{name} --size {size}" if size else name
+                variants: dict[str, dict[str, str]] = {command: {}}
+                if (data | preset).get("rllib"):
+                    variants[f"{command} --training.trainer rllib"] = {"training.trainer": "rllib"}
+                for key, overrides in variants.items():
+                    with stored(
+                        build_config(name, {"training.name": None, **overrides}, size), folder
+                    ) as run:
+                        names[key] = run.config.training.name
     return names
 
 

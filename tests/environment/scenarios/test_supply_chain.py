@@ -77,6 +77,14 @@ def test_profit_matches_the_or_gym_library(lost_sales: bool, profit: float) -> N
     assert simulate_base_stock(chain, DEMAND, [98, 213, 415])[-1] == pytest.approx(profit, abs=1e-9)
 
 
+@pytest.mark.parametrize("terminates", [False, True])
+def test_agents_terminate_only_after_the_last_period_and_on_request(terminates: bool) -> None:
+    env = VectorEnvironment(problem({"environment.max_episode_length": 3}, terminates=terminates))
+    env.reset(0)
+    ended = [env.step_requests(env.state.offer.most).terminated.tolist() for _ in range(4)]
+    assert ended == [[[last] * 3] for last in (False, False, terminates, False)]
+
+
 def test_published_base_stock_levels_earn_the_published_profit() -> None:
     result = evaluate(BaseStock((98, 213, 415)), problem(), 512, seed=0)
     assert result.episodes["profit"].mean() == pytest.approx(407, abs=7)
