@@ -122,6 +122,7 @@ def test_token_is_generated_if_the_user_has_none(
         monkeypatch.delenv(name)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr("ray.init", lambda **options: None)
+    monkeypatch.setattr("ray.is_initialized", lambda: False)  # other tests may have started it
     start_ray()
     assert len(os.environ.get("RAY_AUTH_TOKEN", "")) == (64 if user_token is None else 0)
 
