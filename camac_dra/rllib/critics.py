@@ -1,4 +1,4 @@
-"""The inputs of a critic in RLlib's train batches. A centralised one reads what it reads in our own PPO.
+"""The inputs of a critic in RLlib's train batches. A centralised one has the same as in our own PPO.
 
 Axes: T steps, B environments, N agents, n agents of a module, D finished episodes, F features of an agent.
 """

@@ -1,4 +1,4 @@
-"""What the RLModules share: the keys of their ``model_config``, their actor, and the reading of batches."""
+"""The RLModules' common parts: the keys of their ``model_config``, their actor, and the batch readers."""
 
 from __future__ import annotations
 

@@ -119,20 +119,21 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     config.training(lr=rates, entropy_coeff=entropy_schedule, vf_loss_coeff=VALUE_WEIGHT)
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
-    if isinstance(config, _PPOByFragments) or not isinstance(config, PPOConfig):
+    if isinstance(config, PPOConfig):
+        _configure_ppo(config, run, len(team.agent_ids))
+    else:
+        _configure_asynchronous(config, run)
+    return config
+
+
+def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
+    """Apply the settings specific to PPO and AuctionPPO."""
+    training = run.training
+    num_envs, steps = sampled(run)
+    if isinstance(config, _PPOByFragments):
         config.env_runners(rollout_fragment_length=steps)
-    if not isinstance(config, PPOConfig):
-        # A second request keeps a runner at work while the driver learns or saves. A runner fetches its
-        # weights when it begins a fragment, so they are no older for that.
-        config.env_runners(max_requests_in_flight_per_env_runner=2)
-        config.training(timeout_s_sampler_manager=_POLL_SECONDS)
-        if isinstance(config, APPOConfig):
-            config.training(use_circular_buffer=False)
-            config.learners(learner_class=with_mixin(RepeatedBatches, config.learner_class))
-        config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=training.num_epochs or 1)
-        return config
-    # Arrays count agent-steps.
-    rows = total_envs * steps * (1 if model.recurrent_size else len(team.agent_ids))
+    env_steps = num_envs * max(1, training.num_workers) * steps
+    rows = env_steps * (1 if run.model.recurrent_size else num_agents)  # arrays count agent-steps
     rows //= max(1, training.num_learners)
     if isinstance(config, PPOAuctions):
         config.training(rollouts_per_problem=training.rollouts_per_problem)
@@ -140,7 +141,19 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
     config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))
     config.training(num_epochs=training.num_epochs or 4)
-    return config
+
+
+def _configure_asynchronous(config: AlgorithmConfig, run: Config) -> None:
+    """Apply the settings specific to APPO and IMPALA."""
+    num_envs, steps = sampled(run)
+    # A second request keeps a runner at work while the driver learns or saves. A runner fetches its
+    # weights when it begins a fragment, so they are no older for that.
+    config.env_runners(rollout_fragment_length=steps, max_requests_in_flight_per_env_runner=2)
+    config.training(timeout_s_sampler_manager=_POLL_SECONDS)
+    if isinstance(config, APPOConfig):
+        config.training(use_circular_buffer=False)
+        config.learners(learner_class=with_mixin(RepeatedBatches, config.learner_class))
+    config.training(train_batch_size_per_learner=num_envs * steps, num_epochs=run.training.num_epochs or 1)
 
 
 def _configure_off_policy(config: AlgorithmConfig, run: Config, rates: Any, steps_done: int) -> None:
