@@ -1,32 +1,68 @@
-"""One instance of the job shop problem, as a list of J operations."""
+"""One instance of a shop scheduling problem, and its schedule.
+
+Axes: N orders, J operations, O options. An option is one machine that can do one operation, so O equals J
+in a shop without a choice of machines.
+"""
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Hashable
+from dataclasses import dataclass, replace
+from itertools import compress
 
 import numpy as np
+
+NO_FAMILY = -1  # such an operation always needs its set-up
+_ROUNDING = 1e-12  # relative; an order that ends this close to its due date is on time
+_BY_OPTION = ("machine", "time", "step", "setup", "family")
+_BY_ORDER = ("release", "due", "weight")
 
 
 @dataclass(frozen=True)
 class Shop:
-    """Orders with their routes. Operations are sorted by order, and then by their position on its route."""
+    """Orders with their routes. Options are sorted by order, and then by their position on its route.
+
+    All times have one unit, and count from the same instant. A field is None if the shop has no such data.
+    """
 
     name: str
     orders: tuple[str, ...]  # names, by first appearance
     machines: tuple[str, ...]  # names, in natural sort order
-    order: np.ndarray  # (J,) indices into ``orders``
-    machine: np.ndarray  # (J,) indices into ``machines``
-    time: np.ndarray  # (J,) planned durations in any unit, zero or more
+    order: np.ndarray  # (O,) indices into ``orders``
+    machine: np.ndarray  # (O,) indices into ``machines``; at most once per operation
+    time: np.ndarray  # (O,) planned durations for the whole quantity, zero or more
     best_known: float | None = None  # the shortest known makespan
     optimal_start: np.ndarray | None = None  # (J,) start times in an optimal schedule
+    step: np.ndarray | None = None  # (O,) indices into ``steps``, equal for the options of one operation
+    steps: tuple[str, ...] = ()  # names, such as "10"
+    setup: np.ndarray | None = None  # (O,) paid unless the machine's last operation had the same family
+    family: np.ndarray | None = None  # (O,) codes from 0, or `NO_FAMILY`
+    release: np.ndarray | None = None  # (N,) when an order becomes known and may start, zero or more
+    due: np.ndarray | None = None  # (N,) infinite for an order without one, but not for all
+    weight: np.ndarray | None = None  # (N,) the cost per unit of tardiness, zero or more
+
+    @property
+    def operation(self) -> np.ndarray:
+        """The index (O,) of each option's operation."""
+        if self.step is None:
+            return np.arange(len(self.order))
+        is_new = (self.order[1:] != self.order[:-1]) | (self.step[1:] != self.step[:-1])
+        return np.append(0, is_new.cumsum())
+
+    @property
+    def first_option(self) -> np.ndarray:
+        """The index (J,) of each operation's first option."""
+        operation = self.operation
+        return operation.searchsorted(np.arange(operation[-1] + 1))
 
     @property
     def position(self) -> np.ndarray:
-        """The index (J,) of each operation on its order's route."""
-        return np.arange(len(self.order)) - np.searchsorted(self.order, self.order)
+        """The index (O,) of each option's operation on its order's route."""
+        operation = self.operation
+        return operation - operation[np.searchsorted(self.order, self.order)]
 
     @property
-    def fingerprint(self) -> tuple[tuple[tuple[float, float], ...], ...]:
+    def fingerprint(self) -> Hashable:
         """The routes and times, independent of all names and of the sequence of the orders."""
         routes = np.split(np.arange(len(self.order)), np.flatnonzero(np.diff(self.order)) + 1)
         loads = np.bincount(self.machine, self.time).round(6)[self.machine]  # they identify the machines
@@ -35,26 +71,57 @@ class Shop:
 
     @property
     def lower_bound(self) -> float:
-        """The longest order, or a machine's load plus the least work before and after it, if that is more."""
-        totals = np.bincount(self.order, self.time)
-        tail = np.cumsum(totals)[self.order] - np.cumsum(self.time)
-        head = totals[self.order] - tail - self.time
+        """A bound on the makespan, from the quickest options and without set-ups.
+
+        It is the largest of an order's earliest end, the mean load, and a machine's own work plus the least
+        time before and after it.
+        """
+        first = self.first_option
+        order, machine = self.order[first], self.machine[first]
+        time = np.minimum.reduceat(self.time, first)
+        totals = np.bincount(order, time)
+        ends = totals if self.release is None else self.release + totals
+        tail = np.cumsum(totals)[order] - np.cumsum(time)
+        head = ends[order] - tail - time
+        is_fixed = np.bincount(self.operation) == 1
         margins = np.full((len(self.machines), 2), np.inf)
-        np.minimum.at(margins, self.machine, np.column_stack([head, tail]))
-        return float(max(totals.max(), (np.bincount(self.machine, self.time) + margins.sum(axis=1)).max()))
+        np.minimum.at(margins, machine[is_fixed], np.column_stack([head, tail])[is_fixed])
+        spans = np.bincount(machine, time * is_fixed, len(self.machines)) + margins.sum(axis=1)
+        mean_load = np.bincount(machine, time, len(self.machines)).mean()
+        return float(max(ends.max(), spans.max(where=np.isfinite(spans), initial=mean_load)))
 
     @property
     def reference(self) -> float:
         """The makespan from which gaps are measured: the best known one, or else the lower bound."""
         return self.best_known or self.lower_bound
 
+    def subset(self, name: str, kept: np.ndarray) -> Shop:
+        """Return the shop with only the orders in the mask ``kept`` (N,), and with all of its machines."""
+        masks = dict.fromkeys(_BY_OPTION, kept[self.order]) | dict.fromkeys(_BY_ORDER, kept)
+        columns = {field: getattr(self, field) for field in masks}
+        return replace(
+            self,
+            name=name,
+            orders=tuple(compress(self.orders, kept)),
+            order=(np.cumsum(kept) - 1)[self.order[kept[self.order]]],
+            best_known=None,
+            optimal_start=None,
+            **{field: column[masks[field]] for field, column in columns.items() if column is not None},
+        )
+
 
 @dataclass(frozen=True)
 class Schedule:
-    """The times at which a shop's operations ran."""
+    """The times at which a shop's operations ran, and their machines."""
 
     shop: Shop
-    spans: np.ndarray  # (J, 2) each operation's start and end
+    spans: np.ndarray  # (J, 2) each operation's start and end, which include its set-up
+    chosen: np.ndarray | None = None  # (J,) the options that ran; None in a scenario without a choice
+
+    @property
+    def option(self) -> np.ndarray:
+        """The index (J,) of each operation's option."""
+        return np.arange(len(self.spans)) if self.chosen is None else self.chosen
 
     @property
     def makespan(self) -> float:
@@ -65,3 +132,24 @@ class Schedule:
     def gap(self) -> float:
         """The makespan's relative excess over `Shop.reference`."""
         return self.makespan / self.shop.reference - 1.0
+
+    @property
+    def completion(self) -> np.ndarray:
+        """The end (N,) of each order."""
+        return self.spans[np.cumsum(np.bincount(self.shop.order[self.option])) - 1, 1]
+
+    @property
+    def tardiness(self) -> np.ndarray:
+        """The time (N,) by which each order misses its due date, or 0."""
+        return tardiness(self.completion, np.inf if self.shop.due is None else self.shop.due)
+
+    @property
+    def weighted_tardiness(self) -> float:
+        """The sum of the orders' tardiness times their weights."""
+        return float(self.tardiness.sum() if self.shop.weight is None else self.tardiness @ self.shop.weight)
+
+
+def tardiness(completion: np.ndarray, due: np.ndarray | float) -> np.ndarray:
+    """Return the positive part of ``completion - due``, and 0 where that is only a rounding error."""
+    lateness = completion - due
+    return np.where(lateness > _ROUNDING * completion, lateness, 0.0)
