@@ -229,7 +229,7 @@ def runtime_options(**values: Any) -> Options:
 def save_schedule(schedule: Schedule, rule: str | None, path: StrPath) -> str:
     """Write the schedule of deployed agents or of a ``rule``, and return a line of output about it."""
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.schedules import gantt_chart, write_schedules
+    from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 
     policy = rule or JointPolicy.name
     write_schedules(path, {policy: [schedule]}, gantt_chart({policy: schedule}))

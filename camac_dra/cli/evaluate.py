@@ -73,7 +73,7 @@ def _check_outputs(args: argparse.Namespace) -> None:
 
 def _worker_options(args: argparse.Namespace) -> tuple[int, str | None]:
     """Return the number of workers, and the address of their cluster."""
-    from camac_dra.training.evaluation.spreading import is_spread
+    from camac_dra.training.evaluation.workers.spreading import is_spread
 
     count = check_integer("--num_workers", args.workers or 0, 0, ConfigurationError)
     if args.address is not None and not is_spread(count):
@@ -82,8 +82,8 @@ def _worker_options(args: argparse.Namespace) -> tuple[int, str | None]:
 
 
 def _save_schedules(result: ComparisonResult, path: str) -> None:
-    from camac_dra.training.evaluation.schedule_result import ScheduleComparison
-    from camac_dra.training.evaluation.schedules import write_schedules
+    from camac_dra.training.evaluation.allocation.schedule_result import ScheduleComparison
+    from camac_dra.training.evaluation.allocation.schedules import write_schedules
 
     assert isinstance(result, ScheduleComparison)
     chart = write_schedules(path, result.schedules, result.chart())
@@ -96,11 +96,11 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-    from camac_dra.training.evaluation.own_workers import evaluation_workers
     from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks import task_for
+    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import make_display, show
 

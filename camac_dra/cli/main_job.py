@@ -16,7 +16,7 @@ from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
-    from camac_dra.training.evaluation.priced_result import PricedComparison
+    from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
@@ -32,7 +32,7 @@ def run_main_job() -> int:
     """
     config = build_config(MAIN_JOB)
     config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
-    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
     names = select_heuristics(config)
     with baselines_in_background(config, names) as background:
@@ -50,7 +50,7 @@ def run_main_job() -> int:
 def _show_result(
     experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None, display: Display
 ) -> None:
-    from camac_dra.training.evaluation.priced_result import PricedComparison
+    from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
     from camac_dra.utils.reporting.progress import show
 
     assert deployed is not None
@@ -73,7 +73,7 @@ def _next_step() -> str:
 def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
     """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
     from camac_dra.models.policy_loading import load_policy
-    from camac_dra.training.evaluation.day_ahead import day_ahead_saving, describe_day_ahead
+    from camac_dra.training.evaluation.allocation.day_ahead import day_ahead_saving, describe_day_ahead
 
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
     saving = day_ahead_saving(policy, experiment.config, comparison.savings)

@@ -23,7 +23,7 @@ from camac_dra.utils.errors import ConfigurationError
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
@@ -85,7 +85,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def start_baselines(config: Config, address: str | None) -> AbstractContextManager[BaselineProcess | None]:
     """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
-    from camac_dra.training.evaluation.baselines import baselines_in_background, select_heuristics
+    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
     local_workers = 0 if address else config.training.num_workers + config.training.num_learners
     return baselines_in_background(config, select_heuristics(config), local_workers)
@@ -191,8 +191,8 @@ def _deploy(experiment: Experiment, request: Request, display: Display) -> Deplo
 def _compare(
     experiment: Experiment, deployed: Deployed | None, display: Display, background: BaselineProcess | None
 ) -> ComparisonResult:
-    from camac_dra.training.evaluation.baselines import select_heuristics
     from camac_dra.training.evaluation.progress import comparison_progress
+    from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 
     learning = None
     if deployed is not None and deployed.grants and experiment.config.training.evaluation_episodes == 1:

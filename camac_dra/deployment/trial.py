@@ -14,11 +14,11 @@ from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.overview import write_verdicts
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.utils.schema import Config

@@ -29,16 +29,16 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.evaluation.competition import comparable_score
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_references, write_verdicts
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.reuse import reused_instances
-from camac_dra.training.evaluation.spreading import is_spread
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.competition import comparable_score
+from camac_dra.training.evaluation.third_party.reuse import reused_instances
+from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,

@@ -17,7 +17,6 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
-from camac_dra.training.evaluation.competition import Champion
 from camac_dra.training.evaluation.episodes import validation_episodes
 from camac_dra.training.evaluation.overview import (
     TRAINING_REWARD,
@@ -26,8 +25,9 @@ from camac_dra.training.evaluation.overview import (
     preview_due,
 )
 from camac_dra.training.evaluation.progress import validation_progress
-from camac_dra.training.evaluation.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.workers.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.global_generators import (
     global_generators,
     preserved_global_generators,

@@ -17,7 +17,7 @@ from rich.console import Console
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.allocation_result import Comparison, format_result
+from camac_dra.training.evaluation.allocation.allocation_result import Comparison, format_result
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.verdict import UNTRAINED

@@ -26,10 +26,10 @@ from _training_runs import positive
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.evaluation.baseline_results import run_baselines
+from camac_dra.training.evaluation.allocation.savings import Savings
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.baseline_results import run_baselines
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.starting_weights import with_starting_weights

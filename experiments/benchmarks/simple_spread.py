@@ -27,7 +27,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.foreign import RandomPolicy, run_policy
+from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_policy
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 

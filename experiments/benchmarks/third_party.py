@@ -30,8 +30,8 @@ from _training_runs import positive, train
 from scipy import stats
 
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.training.evaluation.competition import find_sides, play_sides
-from camac_dra.training.evaluation.foreign import BatchPolicy, RandomPolicy, run_policy
+from camac_dra.training.evaluation.third_party.competition import find_sides, play_sides
+from camac_dra.training.evaluation.third_party.foreign import BatchPolicy, RandomPolicy, run_policy
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes

@@ -31,8 +31,8 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.policy_loading import RecordedPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
-from camac_dra.training.evaluation.foreign import run_policy
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils import FileHandler

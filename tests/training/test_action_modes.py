@@ -23,7 +23,7 @@ from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.foreign import run_policy
+from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.reporting.progress import Display

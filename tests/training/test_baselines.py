@@ -18,14 +18,14 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.heuristics.rules import Greedy
 from camac_dra.run import main
-from camac_dra.training.evaluation import baseline_cache, baseline_jobs, baseline_results, baselines
-from camac_dra.training.evaluation.baseline_cache import FOLDER_VARIABLE, cache_file
-from camac_dra.training.evaluation.baseline_jobs import BaselineJob
-from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result
-from camac_dra.training.evaluation.baselines import baselines_in_background
+from camac_dra.training.evaluation.background import baseline_cache, baseline_jobs
+from camac_dra.training.evaluation.background.baseline_cache import FOLDER_VARIABLE, cache_file
+from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks import baseline_results, baselines, task_for
+from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults, baseline_result
+from camac_dra.training.evaluation.tasks.baselines import baselines_in_background
 from camac_dra.utils.config import requirements
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutOfTimeError
@@ -256,8 +256,8 @@ def test_wait_has_a_deadline_and_the_process_ends_with_the_block(spare_core: Non
 def test_process_loads_no_torch_and_ends_when_its_parent_is_killed(root: Path) -> None:
     program = """
 import sys, time
-from camac_dra.training.evaluation.baseline_process import BaselineProcess, BaselineJob
-from camac_dra.training.evaluation.baselines import select_heuristics
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess, BaselineJob
+from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.utils.config.config_loader import build_config
 config = build_config(None, {"training.evaluation_episodes": 100, "training.evaluation_time_limit": 1e6})
 assert select_heuristics(config) and not select_heuristics(build_config("tictactoe"))

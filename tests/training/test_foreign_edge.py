@@ -11,7 +11,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.run import main
-from camac_dra.training.evaluation.foreign import RandomActions, run_baseline
+from camac_dra.training.evaluation.third_party.foreign import RandomActions, run_baseline
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError

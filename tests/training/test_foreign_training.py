@@ -21,7 +21,7 @@ from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions
 from camac_dra.training.environments import check_training_setup, vector_factory
-from camac_dra.training.evaluation.foreign import RandomActions, run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.foreign import RandomActions, run_baseline, run_policy
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import FileHandler

@@ -14,9 +14,9 @@ from camac_dra.environment.scenarios.cloud import Cloud
 from camac_dra.environment.scenarios.supply_chain import SupplyChain
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.evaluation.foreign import EpisodeReturns, ForeignComparison
 from camac_dra.training.evaluation.held_out import audit_comparison
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.foreign import EpisodeReturns, ForeignComparison
 from camac_dra.utils.config.config_loader import build_config
 
 OPTIONS = "environment.dynamics.options"

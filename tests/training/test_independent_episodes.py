@@ -18,7 +18,7 @@ from pettingzoo.utils.conversions import parallel_to_aec_wrapper
 
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation.foreign import compare_foreign, run_baseline
+from camac_dra.training.evaluation.third_party.foreign import compare_foreign, run_baseline
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.other_apis import Lamps, Nim, Parallel
@@ -127,7 +127,9 @@ STATEFUL = ["history", "counter", "global_in_constructor"]
 
 @pytest.mark.parametrize("seeding", ["reset", "method", *STATEFUL, *IN_CONSTRUCTOR, *ELSEWHERE])
 def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(policy, seeding, monkeypatch):
-    monkeypatch.setattr("camac_dra.training.evaluation.rows.MAX_EVALUATION_ENVS", 2)  # several batches
+    monkeypatch.setattr(
+        "camac_dra.training.evaluation.third_party.rows.MAX_EVALUATION_ENVS", 2
+    )  # several batches
     problem = lottery(seeding).environment
     before = random.getstate()
     trained, *others = compare_foreign(policy, problem, 4, 0).rows

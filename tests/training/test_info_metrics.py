@@ -17,11 +17,11 @@ from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
-from camac_dra.training.evaluation.competition import comparable_score
-from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party.competition import comparable_score
+from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.training.studies.benchmark import earned
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
-from camac_dra.training.evaluation.reuse import reused_instances
+from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment import heavy_simulators

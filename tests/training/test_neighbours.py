@@ -16,7 +16,7 @@ from camac_dra.models.deciding import Heard
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup, vector_factory
-from camac_dra.training.evaluation.foreign import run_policy
+from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import as_portable_dict, as_yaml
 from camac_dra.utils.config.requirements import estimate_training

@@ -12,10 +12,10 @@ from pettingzoo import ParallelEnv
 
 from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation import repeats
-from camac_dra.training.evaluation.repeats import audit_test, warn_of_repeats
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party_result import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party import repeats
+from camac_dra.training.evaluation.third_party.repeats import audit_test, warn_of_repeats
+from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 

@@ -13,8 +13,8 @@ import pytest
 
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
+from camac_dra.training.evaluation.allocation.episode_report import record_episode
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.training.evaluation.episode_report import record_episode
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import MAIN_SERIES, Curves, Finding, Line, Page, PageSection, PageTable

@@ -17,7 +17,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions, team_transitions
-from camac_dra.training.evaluation.foreign import RandomPolicy, run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
 from tests.training.test_foreign_training import foreign
 
 AGENTS = ["agent_0", "agent_1", "agent_2"]

@@ -10,7 +10,11 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.training.evaluation.schedules import check_schedule_path, gantt_chart, write_schedules
+from camac_dra.training.evaluation.allocation.schedules import (
+    check_schedule_path,
+    gantt_chart,
+    write_schedules,
+)
 from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.shop import Schedule, Shop
 

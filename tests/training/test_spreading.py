@@ -22,11 +22,13 @@ from camac_dra.models.policy_loading import RecordedPolicy, load_policy
 from camac_dra.run import main
 from camac_dra.training import training_loop
 from camac_dra.training.algorithm import make_algorithm
-from camac_dra.training.evaluation import job_queue, own_workers, progress, rows, spreading
+from camac_dra.training.evaluation import progress
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines, validate
-from camac_dra.training.evaluation.competition import Champion
-from camac_dra.training.evaluation.foreign import run_baseline, run_policy
-from camac_dra.training.evaluation.random_play import RandomPolicy
+from camac_dra.training.evaluation.third_party import rows
+from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.third_party.foreign import run_baseline, run_policy
+from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.evaluation.workers import job_queue, own_workers, spreading
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError

@@ -14,10 +14,10 @@ import pytest
 from camac_dra import training
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation import tasks
-from camac_dra.training.evaluation.baselines import select_heuristics
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks import CompetitiveTask, ThirdPartyTask, task_for
+from camac_dra.training.evaluation.tasks.baselines import select_heuristics
+from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import Finding, Page, PageSection
@@ -30,7 +30,7 @@ QUESTION = re.compile(
 )
 ALLOWED = {
     # The implementation of `find_sides`.
-    "evaluation/competition.py": [
+    "evaluation/third_party/competition.py": [
         "problem.competitive is False",
         "problem.competitive or (_sums_to_zero(first) and _is_zero_sum(factory))",
     ],

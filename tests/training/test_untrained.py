@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.allocation_result import Comparison
+from camac_dra.training.evaluation.allocation.allocation_result import Comparison
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, evaluate, summarise
-from camac_dra.training.evaluation.foreign import EpisodeReturns, ForeignComparison
+from camac_dra.training.evaluation.third_party.foreign import EpisodeReturns, ForeignComparison
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 

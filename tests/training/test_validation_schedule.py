@@ -7,8 +7,8 @@ import pytest
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models import load_policy
 from camac_dra.training.evaluation.comparison import held_out_measures
-from camac_dra.training.evaluation.competition import Champion
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.utils.config.config_loader import as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.other_apis import HERE

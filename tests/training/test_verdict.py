@@ -94,7 +94,8 @@ def test_win_does_not_cover_a_planner_that_ran_out_of_time(
 
     monkeypatch.setenv("CAMAC_DRA_CACHE_DIR", "")
     monkeypatch.setattr(
-        "camac_dra.training.evaluation.baseline_jobs.make_heuristic", lambda name, config: rules[name]
+        "camac_dra.training.evaluation.background.baseline_jobs.make_heuristic",
+        lambda name, config: rules[name],
     )
     rules = {
         name: Scripted(name, 4.0) for name in ("least_slack", "cheap_hours", "price_rank", "receding_horizon")

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, format_lines, summary_lines
-from camac_dra.training.evaluation.schedules import gantt_chart
+from camac_dra.training.evaluation.allocation.schedules import gantt_chart
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,

@@ -8,9 +8,8 @@ from typing import Any
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import JointPolicy
-from camac_dra.training.evaluation.allocation_result import Comparison
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.competition import Champion
+from camac_dra.training.evaluation.allocation.allocation_result import Comparison
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     Reference,
@@ -23,8 +22,9 @@ from camac_dra.training.evaluation.episodes import (
 from camac_dra.training.evaluation.held_out import audit_episodes, training_config
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig

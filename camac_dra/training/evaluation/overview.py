@@ -13,14 +13,14 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.competition import Champion
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
-from camac_dra.training.evaluation.spreading import Planned
-from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.training.evaluation.verdict import Verdict
+from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter

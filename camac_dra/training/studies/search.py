@@ -28,7 +28,7 @@ from ray.tune.search import BasicVariantGenerator
 
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.competition import comparable_score
+from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     METRICS,

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from camac_dra.environment.dynamics import dynamics_class
-from camac_dra.training.evaluation.task import Task
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.competitive import CompetitiveTask
 from camac_dra.training.evaluation.tasks.priced import PricedTask
 from camac_dra.training.evaluation.tasks.scheduling import SchedulingTask
+from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
@@ -17,7 +17,7 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 def _is_competitive(problem: EnvironmentConfig) -> bool:
     if problem.factory is None:
         return False
-    from camac_dra.training.evaluation.competition import find_sides  # loads torch
+    from camac_dra.training.evaluation.third_party.competition import find_sides  # loads torch
 
     return bool(find_sides(problem))
 

@@ -12,16 +12,20 @@ from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
-from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
-from camac_dra.training.evaluation.baseline_results import BaselineResults, baseline_result, plan_baselines
+from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
-from camac_dra.training.evaluation.spreading import Planned, dispatch, offload
-from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.tasks.baseline_results import (
+    BaselineResults,
+    baseline_result,
+    plan_baselines,
+)
+from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
+from camac_dra.training.evaluation.workers.spreading import Planned, dispatch, offload
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
 from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
@@ -30,8 +34,8 @@ from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:
-    from camac_dra.training.evaluation.allocation_result import Comparison
-    from camac_dra.training.evaluation.competition import Champion
+    from camac_dra.training.evaluation.allocation.allocation_result import Comparison
+    from camac_dra.training.evaluation.third_party.competition import Champion
 
 T = TypeVar("T")
 
@@ -99,7 +103,7 @@ class AllocationTask(Task):
         and are left out if they exceed it. Its starting weights always follow, since a win depends on them.
         """
         from camac_dra.models.acting import JointPolicy
-        from camac_dra.training.evaluation.savings import LEARNING
+        from camac_dra.training.evaluation.allocation.savings import LEARNING
         from camac_dra.training.online_learning import LearningPolicy, learns_online
 
         training = self.config.training
@@ -170,7 +174,7 @@ class AllocationTask(Task):
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
     ) -> Callable[..., Comparison]:
         """Return the constructor of the comparison, which takes the arguments of `Comparison`."""
-        from camac_dra.training.evaluation.allocation_result import Comparison
+        from camac_dra.training.evaluation.allocation.allocation_result import Comparison
 
         return Comparison
 

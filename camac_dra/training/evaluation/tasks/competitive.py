@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING, Any, Self
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.progress import expect_stages
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, with_metric_score
-from camac_dra.training.evaluation.spreading import Planned
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
+from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.competition import Champion, CompetitiveComparison
+    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.third_party.competition import Champion, CompetitiveComparison
     from camac_dra.utils.schema import Config
 
 
@@ -33,7 +33,7 @@ class CompetitiveTask(ThirdPartyTask):
 
     def check_episodes(self) -> None:
         """Warn of repeats, except in a game with one opening position, which the opponents vary."""
-        from camac_dra.training.evaluation.repeats import warn_of_repeats
+        from camac_dra.training.evaluation.third_party.repeats import warn_of_repeats
 
         warn_of_repeats(self.config, allows_one_start=True)
 
@@ -52,7 +52,7 @@ class CompetitiveTask(ThirdPartyTask):
         self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
     ) -> Planned[dict[str, float]]:
         """Add the `plan_competitive_metrics`, whose games against random play give the ``score_metric``."""
-        from camac_dra.training.evaluation.competition import plan_competitive_metrics
+        from camac_dra.training.evaluation.third_party.competition import plan_competitive_metrics
 
         self_play = super()._plan_metrics(policy, num_episodes, seed, champion, isolated)
         matches = plan_competitive_metrics(
@@ -62,7 +62,7 @@ class CompetitiveTask(ThirdPartyTask):
 
     def num_matchups(self) -> int:
         """Count the self-play of the policy and of the champion, and each side against both opponents."""
-        from camac_dra.training.evaluation.competition import find_sides
+        from camac_dra.training.evaluation.third_party.competition import find_sides
 
         return 2 + 2 * len(find_sides(self.config.environment))
 
@@ -81,7 +81,7 @@ class CompetitiveTask(ThirdPartyTask):
         background: BaselineProcess | None,
     ) -> CompetitiveComparison:
         """Compare a trained policy with the baselines, by each side's results against random play."""
-        from camac_dra.training.evaluation.competition import compare_sides
+        from camac_dra.training.evaluation.third_party.competition import compare_sides
 
         expect_stages(3 + len(self._tested.baselines))  # against random play
         self_play = super().compare(policy, heuristics, run, learning, background)
@@ -89,7 +89,10 @@ class CompetitiveTask(ThirdPartyTask):
 
     def baselines(self) -> dict[str, Any]:
         """Add each side's return against random play to the metrics of the baselines."""
-        from camac_dra.training.evaluation.competition import baselines_against_random, side_metrics
+        from camac_dra.training.evaluation.third_party.competition import (
+            baselines_against_random,
+            side_metrics,
+        )
 
         summary = super().baselines()
         training = self.config.training

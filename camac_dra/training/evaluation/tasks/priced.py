@@ -9,15 +9,15 @@ from typing import TYPE_CHECKING
 from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
 from camac_dra.models.heuristics.rules import GreedyAgreed
-from camac_dra.training.evaluation.baseline_jobs import BaselineJob
-from camac_dra.training.evaluation.baseline_results import BaselineResults
+from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
+from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.algorithms import bidding_spec
 
 if TYPE_CHECKING:
-    from camac_dra.training.evaluation.allocation_result import Comparison
+    from camac_dra.training.evaluation.allocation.allocation_result import Comparison
 
 
 class PricedTask(AllocationTask):
@@ -48,8 +48,8 @@ class PricedTask(AllocationTask):
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
     ) -> Callable[..., Comparison]:
-        from camac_dra.training.evaluation.priced_result import PricedComparison
-        from camac_dra.training.evaluation.savings import Savings
+        from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
+        from camac_dra.training.evaluation.allocation.savings import Savings
 
         at_once = baselines.by_name.get(at_once_rule(self.config.environment.held_out()).name)
         if at_once is None:  # it ran out of time

@@ -7,14 +7,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.dynamics import dynamics_class
-from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob
-from camac_dra.training.evaluation.baseline_results import BaselineResults
+from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
+from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.utils.schema import EnvironmentConfig
 
 if TYPE_CHECKING:
-    from camac_dra.training.evaluation.allocation_result import Comparison
+    from camac_dra.training.evaluation.allocation.allocation_result import Comparison
     from camac_dra.utils.shop import Shop
 
 
@@ -51,7 +51,7 @@ class SchedulingTask(AllocationTask):
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
     ) -> Callable[..., Comparison]:
-        from camac_dra.training.evaluation.schedule_result import ScheduleComparison
+        from camac_dra.training.evaluation.allocation.schedule_result import ScheduleComparison
 
         return partial(
             ScheduleComparison,

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any
 
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
-from camac_dra.training.evaluation.spreading import Planned, is_spread
-from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.competition import Champion
-    from camac_dra.training.evaluation.third_party_result import ForeignComparison
+    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
+    from camac_dra.training.evaluation.third_party.competition import Champion
+    from camac_dra.training.evaluation.third_party.third_party_result import ForeignComparison
 
 
 class ThirdPartyTask(Task):
@@ -73,7 +73,7 @@ class ThirdPartyTask(Task):
 
     def check_episodes(self) -> None:
         """Warn if the parallel environments or the validation episodes repeat each other."""
-        from camac_dra.training.evaluation.repeats import warn_of_repeats
+        from camac_dra.training.evaluation.third_party.repeats import warn_of_repeats
 
         warn_of_repeats(self.config)
 
@@ -137,7 +137,7 @@ class ThirdPartyTask(Task):
         background: BaselineProcess | None,
     ) -> ForeignComparison:
         """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
-        from camac_dra.training.evaluation.foreign import compare_foreign
+        from camac_dra.training.evaluation.third_party.foreign import compare_foreign
 
         training = self.config.training
         return compare_foreign(
@@ -154,7 +154,7 @@ class ThirdPartyTask(Task):
         return self._audit(self.config, None)
 
     def _audit(self, training: Config, run: str | None) -> DataAudit:
-        from camac_dra.training.evaluation.repeats import audit_test
+        from camac_dra.training.evaluation.third_party.repeats import audit_test
 
         return audit_test(self.config, training, run)
 
@@ -163,7 +163,7 @@ class ThirdPartyTask(Task):
 
     def baselines(self) -> dict[str, Any]:
         """Evaluate random actions and ``environment.baselines``."""
-        from camac_dra.training.evaluation.foreign import run_foreign_baselines
+        from camac_dra.training.evaluation.third_party.foreign import run_foreign_baselines
 
         training = self.config.training
         results = run_foreign_baselines(self._tested, training.evaluation_episodes, training.evaluation_seed)
@@ -179,7 +179,7 @@ class ThirdPartyTask(Task):
 
     def record_video(self, policy: JointPolicy) -> bytes:
         """Render an episode in which ``policy`` controls all agents."""
-        from camac_dra.training.evaluation.video import record_episode
+        from camac_dra.training.evaluation.third_party.video import record_episode
 
         return record_episode(policy, self._tested, self.config.training.evaluation_seed)
 
@@ -193,7 +193,7 @@ class ThirdPartyTask(Task):
     ) -> Planned[dict[str, float]]:
         """Plan the mean metrics of a policy, with a ``score`` unless that is its return."""
         from camac_dra.environment.foreign import ForeignFactory
-        from camac_dra.training.evaluation.rows import PolicyRow
+        from camac_dra.training.evaluation.third_party.rows import PolicyRow
 
         factory = ForeignFactory.of(self.config.environment)
         episodes = PolicyRow(

@@ -9,8 +9,8 @@ from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.features import FEATURES
 from camac_dra.environment.scenarios.manufacturing import MostWork, ShortestTime
 from camac_dra.models.heuristics.rules import RandomRequests
+from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.schedules import gantt_chart, write_schedules
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows

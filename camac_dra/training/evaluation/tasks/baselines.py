@@ -9,9 +9,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS
-from camac_dra.training.evaluation.baseline_cache import uses_own_code
-from camac_dra.training.evaluation.baseline_jobs import is_cached
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.background.baseline_cache import uses_own_code
+from camac_dra.training.evaluation.background.baseline_jobs import is_cached
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, did_you_mean

@@ -16,8 +16,8 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
-from camac_dra.training.evaluation.baseline_cache import Result, problem_digest
-from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, is_complete, run_job
+from camac_dra.training.evaluation.background.baseline_cache import Result, problem_digest
+from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_complete, run_job
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess

@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
-from camac_dra.training.evaluation.spreading import Planned
+from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import Heuristic, RequestPolicy
     from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.baseline_jobs import BaselineJob
-    from camac_dra.training.evaluation.baseline_process import BaselineProcess
-    from camac_dra.training.evaluation.competition import Champion
+    from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
+    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.result import ComparisonResult
+    from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.utils.schema import Config
 
 

@@ -18,7 +18,7 @@ from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
 if TYPE_CHECKING:
-    from camac_dra.training.evaluation.job_queue import JobQueue
+    from camac_dra.training.evaluation.workers.job_queue import JobQueue
 
 T = TypeVar("T")
 Planned: TypeAlias = Callable[[], T]
@@ -48,7 +48,7 @@ def spreading(
     if not is_spread(num_workers):
         yield
         return
-    from camac_dra.training.evaluation.job_queue import JobQueue  # loads Ray
+    from camac_dra.training.evaluation.workers.job_queue import JobQueue  # loads Ray
 
     with closing(JobQueue(num_workers, actors, min_seconds)) as queue:
         token = _queue.set(queue)

@@ -11,11 +11,11 @@ import numpy as np
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.allocation_result import Comparison, is_trained, remarks
+from camac_dra.training.evaluation.allocation.allocation_result import Comparison, is_trained, remarks
+from camac_dra.training.evaluation.allocation.savings import AGENTS
+from camac_dra.training.evaluation.allocation.schedules import gantt_chart
 from camac_dra.training.evaluation.episodes import Row, merge_replays
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
-from camac_dra.training.evaluation.savings import AGENTS
-from camac_dra.training.evaluation.schedules import gantt_chart
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt

@@ -13,8 +13,8 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import LEARNING, TRAINED, Saving, Savings
-from camac_dra.training.evaluation.savings_text import (
+from camac_dra.training.evaluation.allocation.savings import LEARNING, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.allocation.savings_text import (
     cells,
     conclusion,
     cost_change,

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from camac_dra.training.evaluation.baseline_cache import Result
-from camac_dra.training.evaluation.baseline_jobs import OPTIMUM, BaselineJob, plan_job, run_job
-from camac_dra.training.evaluation.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.background.baseline_cache import Result
+from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, plan_job, run_job
+from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.progress import begin_stage
-from camac_dra.training.evaluation.spreading import Planned, current_queue
-from camac_dra.training.evaluation.task import Task
+from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.evaluation.workers.spreading import Planned, current_queue
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit

@@ -15,10 +15,10 @@ import numpy as np
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.training.evaluation.allocation.savings import AGENTS, Savings
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
 from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
-from camac_dra.training.evaluation.savings import AGENTS, Savings
 from camac_dra.training.evaluation.verdict import (
     NEGLIGIBLE_SHARE,
     UNTRAINED,
@@ -201,7 +201,7 @@ class Comparison(ComparisonResult):
     def _example_episode(
         self, config: Config, policy: RequestPolicy
     ) -> tuple[list[PageSection], dict[str, str]]:
-        from camac_dra.training.evaluation.episode_report import episode_sections  # loads pandas
+        from camac_dra.training.evaluation.allocation.episode_report import episode_sections  # loads pandas
 
         if (rule := self.simple_rule) is None:
             return [], {}

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.training.evaluation.allocation.savings import OPTIMUM, Saving, Savings
+from camac_dra.training.evaluation.allocation.savings_text import cost_change, percent
 from camac_dra.training.evaluation.episodes import evaluate_held_out
-from camac_dra.training.evaluation.savings import OPTIMUM, Saving, Savings
-from camac_dra.training.evaluation.savings_text import cost_change, percent
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.traces import DAY_AHEAD
 

@@ -8,7 +8,7 @@ from functools import cache
 from importlib import import_module
 from typing import Any
 
-from camac_dra.training.evaluation.spreading import is_spread, spreading
+from camac_dra.training.evaluation.workers.spreading import is_spread, spreading
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.reporting.progress import Display

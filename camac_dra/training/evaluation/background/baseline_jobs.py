@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.baseline_cache import Result, cache_file, load, store
+from camac_dra.training.evaluation.background.baseline_cache import Result, cache_file, load, store
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import (
     Reference,
@@ -17,7 +17,7 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     selection_seed,
 )
-from camac_dra.training.evaluation.spreading import Planned, current_queue, offload
+from camac_dra.training.evaluation.workers.spreading import Planned, current_queue, offload
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left, time_limit
 

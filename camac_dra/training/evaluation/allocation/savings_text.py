@@ -12,7 +12,7 @@ from datetime import datetime
 from rich.table import Table
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
-from camac_dra.training.evaluation.savings import AGENTS, LEARNING, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.allocation.savings import AGENTS, LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
 from camac_dra.utils.reporting.progress import make_result_table
 

@@ -9,15 +9,21 @@ from typing import Any
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.allocation_result import (
+from camac_dra.training.evaluation.allocation.allocation_result import (
     Comparison,
     describe_optimum,
     describe_problem,
     remarks,
 )
+from camac_dra.training.evaluation.allocation.savings import Savings
+from camac_dra.training.evaluation.allocation.savings_text import (
+    cautions,
+    footnotes,
+    is_agents,
+    savings_table,
+    span,
+)
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
-from camac_dra.training.evaluation.savings import Savings
-from camac_dra.training.evaluation.savings_text import cautions, footnotes, is_agents, savings_table, span
 from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
 from camac_dra.utils.reporting.page import Finding, Page
 from camac_dra.utils.schema import Config
@@ -59,7 +65,7 @@ class PricedComparison(Comparison):
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Chart the savings, from the ledgers that the comparison already holds."""
-        from camac_dra.training.evaluation import savings_report  # loads pandas
+        from camac_dra.training.evaluation.allocation import savings_report  # loads pandas
 
         problem = config.environment.held_out()
         savings = self.savings

@@ -13,8 +13,8 @@ import cloudpickle
 import ray
 from ray.exceptions import RayError
 
-from camac_dra.training.evaluation.job_runner import Outcome, end_spare_processes, run_in_worker
 from camac_dra.training.evaluation.progress import advance_stage, unreported
+from camac_dra.training.evaluation.workers.job_runner import Outcome, end_spare_processes, run_in_worker
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.utils.cluster.actor_watch import silent_actors
 from camac_dra.utils.cluster.ray_session import in_short

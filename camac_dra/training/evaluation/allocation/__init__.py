@@ -1,0 +1,1 @@
+"""Results of comparisons on the allocation problem, including savings and schedules."""

@@ -1,0 +1,1 @@
+"""Baselines that are computed during training, and their cache."""

@@ -1,0 +1,1 @@
+"""Distribution of evaluation jobs over workers."""
