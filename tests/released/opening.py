@@ -117,12 +117,22 @@ def played(path: Path) -> Any:
     return {row["name"]: row["by_agent"] for row in rows}
 
 
-def resumed(path: Path) -> Any:
-    """Return how many iterations and rewards of episodes a run has that went on to 16 episodes."""
+def resumed_metrics(path: Path) -> Any:
+    """Return the ``metrics.json`` of a run that is resumed up to 16 episodes."""
     with copied(path) as copy:
         assert run.main(["resume", str(copy), "--training.num_episodes", "16", "--quiet", "--trust"]) == 0
-        metrics = json.loads((copy / "metrics.json").read_text())
+        return json.loads((copy / "metrics.json").read_text())
+
+
+def resumed(path: Path) -> Any:
+    """Return the numbers of iterations and episode rewards of a resumed run."""
+    metrics = resumed_metrics(path)
     return {"iterations": metrics["iterations"], "episodes": len(metrics["training"]["episode_rewards"])}
+
+
+def rewarded_on(path: Path) -> Any:
+    """Return the episode rewards of a resumed run."""
+    return plain(resumed_metrics(path)["training"]["episode_rewards"])
 
 
 def evolved_on(path: Path) -> Any:
@@ -232,6 +242,7 @@ WAYS: dict[str, Callable[[Path], Any]] = {
         scheduled,
         played,
         resumed,
+        rewarded_on,
         evolved_on,
         learned_on,
         held_on,

@@ -16,7 +16,7 @@ CASES = [
     for way, found in json.loads(file.read_text()).items()
     for name, value in found.items()
 ]
-# Random play has a seed for each episode, so that workers can share it. Releases drew from one stream.
+# Random play has a seed for each episode, so that workers can share it. These runs drew from one stream.
 RANDOM_ROWS = {
     "pettingzoo": {"stayer": 2.375, "leaver": 0.25},
     "rllib_pictures": {"agent_0": 2.5, "agent_1": 2.375},
@@ -37,6 +37,6 @@ def test_it_gives_what_it_gave_then(path: Path, way: str, expected: Any) -> None
     found = WAYS[way](path)
     if way in ("evaluated", "played") and "untrained" not in expected:
         del found["untrained"]  # a row that the release did not have
-    if way == "played":
+    if way == "played" and path.name in RANDOM_ROWS:
         expected = {**expected, "random": RANDOM_ROWS[path.name]}
     assert found == close(expected)
