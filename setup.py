@@ -72,6 +72,7 @@ setup(
             "**/*.html",
             "**/*.css",
             "**/*.svg",
+            "models/pretrained/*/*",
         ],
         "camac_dra.configs": ["*.yaml", "*.json"],
     },

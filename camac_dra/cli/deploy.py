@@ -129,6 +129,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.deployment.trial import compare_trial
+    from camac_dra.models.checkpoints import checkpoint_name
     from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.utils.reporting.progress import show
 
@@ -140,7 +141,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         print(save_schedule(deployed.schedule, request.rule, args.schedule or log / SCHEDULE_FILE))
     elif args.schedule is not None:
         print("Schedule:    not written, because the deployment ended before the shop was done")
-    metrics = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
+    metrics = {"checkpoint": checkpoint_name(request.checkpoint), **deployed.to_dict()}
     if deployed.finished and deployed.grants:
         title = "Comparing with frozen agents, baselines and the optimum over the same period"
         with comparison_progress(display, title):

@@ -94,6 +94,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)  # bad input gets only its error
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
+    from camac_dra.models.checkpoints import checkpoint_name
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines
@@ -141,7 +142,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), args.record)
     if args.json is not None:
-        atomic_write_bytes(args.json, json_bytes({"checkpoint": str(folder), **result.to_dict()}))
+        atomic_write_bytes(args.json, json_bytes({"checkpoint": checkpoint_name(folder), **result.to_dict()}))
     if config.training.report:
         from camac_dra.training.evaluation.report import build_comparison_page
 

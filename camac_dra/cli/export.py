@@ -27,17 +27,17 @@ def _export(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if Path(args.output).suffix != ".onnx":
         raise ConfigurationError(f"--output: must end in .onnx, got {args.output!r}")
     prepare_session(quiet=True)
-    from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
+    from camac_dra.models.checkpoints import checkpoint_name, find_checkpoint, read_config_text, read_manifest
     from camac_dra.models.export.files import export_policy
     from camac_dra.models.policy_loading import changed_overrides, load_policy, saved_config
 
     folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
-    text, name = read_config_text(read_manifest(folder)), str(folder)
+    text, name = read_config_text(read_manifest(folder)), checkpoint_name(folder)
     check_no_settings(args, changed_overrides(text, name, overrides))  # repeating a setting trusts its code
     config = saved_config(text, name, overrides, trust=args.trust, unused=("environment", "coordination"))
     policy = load_policy(folder, trust=args.trust or config)
     files = export_policy(policy, Path(args.output))
-    print(f"Checkpoint:  {folder}")
+    print(f"Checkpoint:  {name}")
     for path, metadata in files.items():
         agents = metadata["agents"]
         rest = f", ... ({len(agents)} in all)" * (len(agents) > _LISTED_AGENTS)

@@ -27,7 +27,7 @@ POLICY = {
     "--checkpoint": path_option(
         "RUN_OR_CHECKPOINT",
         "Load trained agents from this checkpoint. If you pass a run folder, the run's best checkpoint is "
-        "used.",
+        "used. builtin:NAME loads agents that come with the package.",
     ),
     "--policy": option(
         "NAME",

@@ -48,8 +48,10 @@ def cluster_address(args: argparse.Namespace) -> str | None:
 
 def local_path(path: str) -> str:
     """Return the local path of a run or checkpoint, downloading it first if ``path`` is a URL."""
+    from camac_dra.models.checkpoints import is_builtin
+
     if not is_url(path):
-        return path if os.path.exists(path) else persistent_output_path(path)
+        return path if is_builtin(path) or os.path.exists(path) else persistent_output_path(path)
     from camac_dra.training.persistence.mirror import fetch
 
     check_no_credentials(path, "--checkpoint")

@@ -13,6 +13,7 @@ import numpy as np
 from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.checkpoints import checkpoint_name
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.overview import write_verdicts
@@ -57,8 +58,9 @@ def compare_trial(
     if request.seed is not None:
         config = config.with_value("training.evaluation_seed", request.seed)
     frozen = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
+    run = checkpoint_name(request.checkpoint)
     comparison = evaluate_against_baselines(
-        frozen, config, select_heuristics(config), request.checkpoint, learning=RecordedGrants(grants)
+        frozen, config, select_heuristics(config), run, learning=RecordedGrants(grants)
     )
     if comparison.verdict is not None and request.log_dir is not None:
         write_verdicts(comparison.verdicts, Path(request.log_dir))

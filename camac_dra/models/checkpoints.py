@@ -47,6 +47,7 @@ from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes
 from camac_dra.utils.input_files import read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
 from camac_dra.utils.schema.scenarios import pin_traits
 
@@ -64,6 +65,7 @@ FILES = (WEIGHTS, OPTIMIZER, STATE, CONFIG, METRICS)
 MAX_MANIFEST_BYTES = 64 * 2**20  # bytes
 FOLDER = "checkpoints"  # in a run's folder
 NAME = "iteration_"  # prefix of a checkpoint folder's name, followed by the iteration
+SHIPPED_AGENTS = Path(__file__).with_name("pretrained")  # a checkpoint for each ``builtin:NAME``
 
 
 @dataclass(frozen=True)
@@ -406,8 +408,29 @@ def best_checkpoint_in(folder: Path) -> Manifest | None:
     return max(reversed(scored), key=lambda manifest: manifest.score or 0.0, default=None)
 
 
+def is_builtin(path: StrPath) -> bool:
+    """Return whether ``path`` has the form ``builtin:NAME``."""
+    return str(path).startswith(BUILTIN)
+
+
+def checkpoint_name(path: StrPath | None) -> str:
+    """Return a checkpoint folder as users write it, which is ``builtin:NAME`` for shipped agents."""
+    if path is not None and Path(path).parent == SHIPPED_AGENTS:
+        return BUILTIN + Path(path).name
+    return str(path)
+
+
+def _shipped_checkpoint(name: str) -> Path:
+    known = {checkpoint_name(file.parent): file.parent for file in SHIPPED_AGENTS.glob(f"*/{MANIFEST}")}
+    if name not in known:
+        raise CheckpointError(
+            f"{name}: no such agents come with the package. Available: {', '.join(sorted(known)) or 'none'}"
+        )
+    return known[name]
+
+
 def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
-    """Resolve a checkpoint folder, a run folder or a run's ``checkpoints`` folder to one checkpoint.
+    """Resolve a checkpoint, a run, a run's ``checkpoints`` folder or ``builtin:NAME`` to one checkpoint.
 
     For a run, the result is the highest-scoring checkpoint if ``prefer_best`` is set and a checkpoint has
     been evaluated. Otherwise the result is the run's latest checkpoint.
@@ -415,6 +438,8 @@ def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
     Raises:
         CheckpointError: no checkpoint was found.
     """
+    if is_builtin(path):
+        return _shipped_checkpoint(str(path))
     root = Path(path)
     if not root.exists():
         raise CheckpointError(f"{path}: no such run or checkpoint")

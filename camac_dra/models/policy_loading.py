@@ -23,7 +23,9 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import EntityModel, find_model_class, load_model
 from camac_dra.models.checkpoints import (
     checkpoint_folder_of,
+    checkpoint_name,
     find_checkpoint,
+    is_builtin,
     parse_saved_settings,
     read_checkpoint,
     reporting_corruption,
@@ -52,6 +54,7 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     ``path`` may be a file written by ``BaseModel.save``, a checkpoint folder, a checkpoint's weights file,
     or a run folder. For a run folder, the best checkpoint is loaded, or the latest if none was evaluated. The
     checkpoint's ``action_mode`` determines whether the policy samples actions or takes the most likely one.
+    ``builtin:NAME`` loads agents that come with the package.
 
     No code in the files is executed. If a checkpoint names a model class, that class is imported only if
     ``trust`` allows the import.
@@ -59,7 +62,8 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     Raises:
         CheckpointError: the path is missing, corrupt or unrecognised, or the model does not output actions.
     """
-    if (folder := path if Path(path).is_dir() else checkpoint_folder_of(path)) is not None:
+    folder = path if is_builtin(path) or Path(path).is_dir() else checkpoint_folder_of(path)
+    if folder is not None:
         return _load_checkpoint_policy(folder, trust)
     model = load_model(path)
     if isinstance(model, PolicyNetwork):
@@ -171,7 +175,7 @@ def load_policy_for(
             by_policy = dict(zip(new_team.policies, weights, strict=True))
             return joint_policy(policy.config, new_team, by_policy, policy.action_mode)
     raise CheckpointError(
-        f"{path}: belongs to another environment: {'; '.join(differing.values())}"
+        f"{checkpoint_name(path)}: belongs to another environment: {'; '.join(differing.values())}"
         + ("" if obstacle is None else f". To transfer a policy to other agents, {obstacle}")
     )
 

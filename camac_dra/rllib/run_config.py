@@ -72,7 +72,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
-    callbacks += [ObservationScaling] * training.normalize_observations
+    if training.initial_checkpoint is None:  # new statistics would change what trained weights mean
+        callbacks += [ObservationScaling] * training.normalize_observations
     num_envs, steps = sampled(run)
     total_envs = num_envs * max(1, training.num_workers)
     if training.num_learners > total_envs:

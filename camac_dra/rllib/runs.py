@@ -23,6 +23,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.internals import healthy_actors
 from camac_dra.rllib.learners import LOG_TEMPERATURES
 from camac_dra.rllib.processes import AlgorithmProcesses, processes_that_fit
+from camac_dra.rllib.scaling import weights_with_scaling
 from camac_dra.rllib.strict import EnvRunnersDownError, raise_learner_failure
 from camac_dra.training.distributed.workers import MAX_FAILURES
 from camac_dra.training.metrics import CONFLICTS, Counters
@@ -70,8 +71,8 @@ class RLlibTraining:
 
     rllib: Algorithm
 
-    def __init__(self, config: Config, team: PolicyMapping) -> None:
-        """Build the algorithm. Ray must be running."""
+    def __init__(self, config: Config, team: PolicyMapping, initial: JointPolicy | None = None) -> None:
+        """Build the algorithm, with the weights of the ``initial`` agents if given. Ray must be running."""
         self._run = config
         self.team = team
         self.counters = Counters()
@@ -86,6 +87,8 @@ class RLlibTraining:
         self._failures = 0  # losses since the last complete iteration
         self._outage = OutageTimer(config.training)
         self._wait_for_start()
+        if initial is not None:
+            self._load_agents(initial)
 
     @property
     def stopping(self) -> bool:
@@ -194,6 +197,13 @@ class RLlibTraining:
             self._wait_for_start()
             self._latest = self._attempt(self._fetch_state)
         return self._latest
+
+    def _load_agents(self, agents: JointPolicy) -> None:
+        """Replace the actors' weights in every process, and in those that start later."""
+        state = self._learner_state()
+        for policy, actor in zip(self.team.policies, agents.actors, strict=True):
+            state["weights"][policy].update(weights_with_scaling(actor))
+        self._attempt(lambda: self._send_state(state))
 
     def _fetch_state(self) -> dict[str, Any]:
         """Return a copy of the learner's weights and optimisers, or raise the error that spoiled them."""

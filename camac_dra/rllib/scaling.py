@@ -87,6 +87,14 @@ def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
     return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
 
 
+def weights_with_scaling(actor: Actor) -> dict[str, torch.Tensor]:
+    """Return the weights with which an RLlib network scales, clips and acts as a trained ``actor`` does."""
+    weights = actor.inference_weights()
+    if actor.observation_scaler is not None:
+        weights["observation_scaler.limit"] = torch.tensor(actor.observation_scaler.clip)
+    return weights
+
+
 class ObservationScaling(RLlibCallback):
     """RLlib callback that standardises the observations of networks built with `network_spec`.
 

@@ -428,10 +428,13 @@ def build_algorithm(
     return ArrayAlgorithm(config, factory, learner_class_for(config)(config, _probe_team(config, factory)))
 
 
-def make_algorithm(config: Config, team: PolicyMapping | None = None) -> TrainingAlgorithm:
+def make_algorithm(
+    config: Config, team: PolicyMapping | None = None, initial: JointPolicy | None = None
+) -> TrainingAlgorithm:
     """Return the algorithm that ``training.trainer`` selects, ready to train.
 
     ``team`` maps agents to policies. When resuming a run, pass the mapping stored in its checkpoint.
+    ``initial`` holds the agents of a new run's ``training.initial_checkpoint``.
 
     Raises:
         ConfigurationError: no worker started.
@@ -444,7 +447,7 @@ def make_algorithm(config: Config, team: PolicyMapping | None = None) -> Trainin
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 
-    return RLlibTraining(config, team)
+    return RLlibTraining(config, team, initial)
 
 
 def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:

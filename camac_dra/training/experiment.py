@@ -16,9 +16,11 @@ from camac_dra.environment.dynamics_api import fit_run_to_data
 from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import describe_trace_costs
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import (
     FOLDER,
     Checkpoint,
+    checkpoint_name,
     checkpoints_in,
     find_checkpoint,
     read_checkpoint,
@@ -40,6 +42,7 @@ from camac_dra.training.evaluation.third_party.competition import comparable_sco
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import seed_global_generators
+from camac_dra.training.initial_agents import initial_provenance, load_initial_agents
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -102,11 +105,17 @@ class Experiment:
     """
 
     def __init__(
-        self, config: Config, run: RunDirectory, options: SessionOptions, team: PolicyMapping | None = None
+        self,
+        config: Config,
+        run: RunDirectory,
+        options: SessionOptions,
+        team: PolicyMapping | None = None,
+        initial: JointPolicy | None = None,
     ) -> None:
         """Build the algorithm and the training loop.
 
         ``team`` maps agents to policies. When a run is resumed, it is the mapping stored in the checkpoint.
+        A new run starts from the weights of the ``initial`` agents, if there are any.
         """
         self.config = config
         self.run = run
@@ -141,10 +150,10 @@ class Experiment:
             seed_global_generators(training.seed)
             self.algorithm: TrainingAlgorithm
             if options.address is not None and training.num_gpus and not training.num_learners:
-                self.algorithm = RemoteAlgorithm(config, team)
+                self.algorithm = RemoteAlgorithm(config, team, initial)
                 options.display.say(f"Training on a GPU on {self.algorithm.host}")
             else:
-                self.algorithm = make_algorithm(config, team)
+                self.algorithm = make_algorithm(config, team, initial)
             stack.callback(self.algorithm.stop)
             startup_seconds = time.monotonic() - started
             with spread_over(self.algorithm, config):  # recognising a competitive game takes episodes
@@ -159,6 +168,7 @@ class Experiment:
 
         Raises:
             ConfigurationError: the problem or the network is misconfigured.
+            CheckpointError: ``training.initial_checkpoint`` is missing, or does not fit.
             TraceError, TopologyError: one of the problem's data files is invalid.
             OutputError: the folder cannot be written, or the disk is full.
         """
@@ -169,14 +179,18 @@ class Experiment:
             _check_setup(config, options)
             if not probes_later:
                 task_for(config).check_episodes()
+        initial = None
+        if config.training.initial_checkpoint is not None:
+            initial = load_initial_agents(config, config.environment)
+            options.display.say(f"Starting from the agents in {config.training.initial_checkpoint}")
         run = RunDirectory.create(config)
         with ExitStack() as undo:
             undo.callback(run.discard)
             run.write_config(config)
-            run.add_provenance(_provenance(config))
+            run.add_provenance(_provenance(config) | initial_provenance(config))
             if (message := describe_trace_costs(config.environment)) is not None:
                 options.display.say(message)
-            experiment = cls(config, run, options)
+            experiment = cls(config, run, options, initial=initial)
             undo.callback(experiment._session.close)
             if probes_later:
                 experiment.loop.task.check_episodes()
@@ -404,6 +418,13 @@ def _resumed_config(
 ) -> tuple[Config, PolicyMapping]:
     """Return the configuration of a resumed run, and its mapping from agents to policies."""
     name = f"{source}/{CONFIG}"
+    if not checkpoint.state:
+        agents = shell.quote(checkpoint_name(source))
+        raise CheckpointError(
+            f"{agents}: cannot be resumed, because it holds agents without their training state. Pass it as "
+            "--checkpoint to evaluate, deploy or export. To train AuctionPPO's agents further, start a new "
+            f"run with --training.initial_checkpoint {agents}"
+        )
     if "online" in checkpoint.state:
         saved = saved_config(checkpoint.config, name, {"training.check_memory": False}, trust=options.trust)
         command = shell.join(["deploy", "--learn", "--checkpoint", str(source), *trust_arguments(saved)])

@@ -45,7 +45,9 @@ class RemoteAlgorithm:
     team: PolicyMapping
     num_envs: int
 
-    def __init__(self, config: Config, team: PolicyMapping | None = None) -> None:
+    def __init__(
+        self, config: Config, team: PolicyMapping | None = None, initial: JointPolicy | None = None
+    ) -> None:
         """Reserve ``training.num_gpus`` GPUs on a cluster node, and build the algorithm on that node."""
         self.stopping = False
         self.host = "a node with a GPU"
@@ -60,7 +62,7 @@ class RemoteAlgorithm:
                     f"no GPU became free within {seconds:g} s. Increase --wait, or pass --num_gpus 0 to "
                     "train on the CPU"
                 )
-            self.host = self._call("start", config, team)
+            self.host = self._call("start", config, team, initial)
         except BaseException:
             self._watch.close()
             ray.kill(self._actor)
@@ -131,10 +133,10 @@ class _Host:
                 result = getattr(self._algorithm, method)(*arguments)
         return result, {name: getattr(self._algorithm, name) for name in MIRRORED}, self._log.take()
 
-    def _start(self, config: Config, team: PolicyMapping | None) -> str:
+    def _start(self, config: Config, team: PolicyMapping | None, initial: JointPolicy | None) -> str:
         seed_global_generators(config.training.seed)
         try:
-            self._algorithm = make_algorithm(config, team)
+            self._algorithm = make_algorithm(config, team, initial)
         except ConfigurationError as error:
             raise type(error)(f"on {socket.gethostname()}: {error}") from None
         return socket.gethostname()

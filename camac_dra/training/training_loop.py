@@ -278,7 +278,7 @@ class TrainingLoop:
         """Run whichever of these tasks are due: evaluating, saving a checkpoint and writing the metrics."""
         training = self.config.training
         iteration = self.algorithm.counters.iterations
-        if iteration == 0:
+        if iteration == 0 and not self._evaluation_due():
             return
         evaluated = self._evaluation_due() and self._try_evaluate()
         if self._folder is None:
@@ -295,6 +295,8 @@ class TrainingLoop:
         """Return whether to validate now. Only counts decide, so a resumed run keeps its schedule."""
         training = self.config.training
         counters = self.algorithm.counters
+        if not counters.iterations:  # trained initial agents compete for the best checkpoint
+            return training.initial_checkpoint is not None and self._current_score() is None
         interval = training.min_evaluation_interval
         if interval is None or self._current_score() is not None:
             return False
@@ -395,7 +397,7 @@ class TrainingLoop:
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
         if not due or self.measure is not None:
             return
-        if counters.iterations and self._shows_validations and self._evaluation_due():
+        if self._shows_validations and self._evaluation_due():
             return
         with preserved_global_generators():
             policy = self.algorithm.joint_policy()

@@ -186,7 +186,7 @@ class RunDirectory:
 
     def add_provenance(self, record: dict[str, Any]) -> None:
         """Append a record to ``provenance.json``, which has one record per start or resume of the run."""
-        FileHandler.save({"sessions": [*_read_sessions(self.path), record]}, self.path / PROVENANCE)
+        FileHandler.save({"sessions": [*read_sessions(self.path), record]}, self.path / PROVENANCE)
 
     def discard(self) -> None:
         """Remove the folder, and any parent folders that were created for it."""
@@ -212,14 +212,15 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
         return []
 
 
-def _read_sessions(run_dir: Path) -> list[dict[str, Any]]:
+def read_sessions(run_dir: Path) -> list[dict[str, Any]]:
+    """Return the records in a run's ``provenance.json``, or none if it is missing or damaged."""
     path = run_dir / PROVENANCE
     return parse_sessions(path.read_bytes() if path.exists() else b"")
 
 
 def recorded_data(run_dir: Path) -> dict[str, str]:
     """Return the SHA-256 digests of a run's data files, by every path that they have had."""
-    sessions = _read_sessions(run_dir)
+    sessions = read_sessions(run_dir)
     return {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
 
 
@@ -346,6 +347,7 @@ _ADDED_SETTINGS = (
     "model.convolution",
     "training.agent_ids",
     "training.clip_reward_outliers",
+    "training.initial_checkpoint",
     "training.rollouts_per_problem",
     "training.switch_cost",
     "training.team_reward",

@@ -29,7 +29,7 @@ from camac_dra.utils.shipped_data import local_copy
 logger = logging.getLogger(__name__)
 
 MAX_VALUE_LENGTH = 80
-BUILTIN = "builtin:"  # prefix of data sets that come with the package
+BUILTIN = "builtin:"  # prefix of data sets and agents that come with the package
 UNIMPORTABLE = "unimportable:"  # prefix of a function that was saved without an importable path
 SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # per unit of duration
@@ -65,6 +65,13 @@ def _find_file(path: str) -> str:
             logger.warning("%s no longer exists; using %s instead", path, moved)
             return str(moved)
     raise ValueError(f"the file {path!r} does not exist (current folder: {Path.cwd()})")
+
+
+def _absolute_checkpoint(path: str) -> str:
+    """Return a checkpoint's path in a form that later commands find from any folder."""
+    if "://" in path:
+        raise ValueError("must be a folder or builtin:NAME, got a URL. Download the checkpoint first")
+    return path if path.startswith(BUILTIN) else os.path.abspath(path)
 
 
 def _check_dotted_path(path: str) -> str:
@@ -128,6 +135,7 @@ Seed = Annotated[int, Field(ge=0, le=2**32 - 1), BeforeValidator(_float_to_int)]
 Text = Annotated[str, Field(min_length=1)]
 Place = Annotated[Text, AfterValidator(os.path.expanduser)]  # a path that need not exist; ~ is expanded
 File = Annotated[Text, AfterValidator(_find_file)]
+CheckpointPath = Annotated[Place, AfterValidator(_absolute_checkpoint)]
 CodePath = Annotated[str, AfterValidator(_check_dotted_path)]  # dotted path of code to import
 
 

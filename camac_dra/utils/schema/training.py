@@ -7,7 +7,9 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 from camac_dra.utils.schema.base import (
+    CheckpointPath,
     Count,
     CountOrZero,
     NonNegative,
@@ -38,6 +40,11 @@ class TrainingConfig(Section):
         None, "Stop training after this many seconds. If null, there is no time limit.", resumable=True
     )
     seed: Seed = setting(0, "This seed controls the initial weights, sampling and the environments.")
+    initial_checkpoint: CheckpointPath | None = setting(
+        None,
+        "Start a new run from the weights of this run, checkpoint or builtin:NAME, and keep its observation "
+        "scaling. Only RLlib's AuctionPPO supports this. If null, the initial weights are random.",
+    )
     name: Text | None = setting(
         None,
         "Name the run's folder under output_dir. If null, the name is made from the date, time and seed. On "
@@ -318,8 +325,10 @@ class TrainingConfig(Section):
         """Check the settings that depend on each other.
 
         Early stopping requires an ``evaluation_interval``. ``min_workers`` must not exceed ``num_workers``,
-        and ``epsilon_end`` must not exceed ``epsilon_start``.
+        and ``epsilon_end`` must not exceed ``epsilon_start``. Only AuctionPPO takes initial weights.
         """
+        if self.initial_checkpoint is not None and (self.trainer, self.algorithm) != ("rllib", AUCTION_PPO):
+            yield "initial_checkpoint", f"must be null unless trainer is rllib and algorithm is {AUCTION_PPO}"
         if self.early_stopping and self.evaluation_interval is None:
             yield "evaluation_interval", "is required when early_stopping is true"
         if (self.min_workers or 0) > self.num_workers:

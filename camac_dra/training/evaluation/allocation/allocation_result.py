@@ -21,6 +21,7 @@ from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.verdict import (
     NEGLIGIBLE_SHARE,
+    PRETRAINED,
     UNTRAINED,
     UNTRAINED_HEADLINE,
     Verdict,
@@ -62,7 +63,7 @@ class Comparison(ComparisonResult):
     reference: Reference
     num_episodes: int
     seed: int
-    left_out: dict[str, str] = field(default_factory=dict)  # the reason for each method that timed out
+    left_out: dict[str, str] = field(default_factory=dict)  # the reason for each missing row
     run: str = "RUN"  # run directory of the evaluated policy
     savings: Savings | None = field(default=None, init=False)  # see `PricedComparison`
     action_mode: str | None = None  # of the trained agents
@@ -280,7 +281,7 @@ def remarks(comparison: Comparison) -> list[str]:
             for name, information in extra_information.items()
         ),
         *(
-            f"{name} is left out: {reason} (training.evaluation_time_limit)."
+            f"{name} is left out: {reason}{' (training.evaluation_time_limit)' * (name != PRETRAINED)}."
             for name, reason in comparison.left_out.items()
         ),
     ]

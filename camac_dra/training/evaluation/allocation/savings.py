@@ -16,17 +16,18 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, merge_replays
 from camac_dra.training.evaluation.ledger import Ledger, strongest
-from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
+from camac_dra.training.evaluation.verdict import PRETRAINED, UNTRAINED, Verdict
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
-AGENTS = (UNTRAINED, TRAINED, LEARNING)  # never baselines
+AGENTS = (UNTRAINED, PRETRAINED, TRAINED, LEARNING)  # never baselines
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
 _MIN_DAYS = 2  # for a breakdown by day
 _DEFAULT_PERIODS = 12  # for shorter episodes, and for data without timestamps
 _LABELS = {
     UNTRAINED: "agents before training",
+    PRETRAINED: "agents before adapting",
     TRAINED: "agents, frozen",
     LEARNING: "agents that keep learning",
     OPTIMUM: "perfect foresight",

@@ -16,7 +16,7 @@ from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, Base
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
-from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
+from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison, training_config
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.tasks.baseline_results import (
     BaselineResults,
@@ -24,12 +24,17 @@ from camac_dra.training.evaluation.tasks.baseline_results import (
     plan_baselines,
 )
 from camac_dra.training.evaluation.tasks.task import Task
-from camac_dra.training.evaluation.verdict import UNTRAINED, UNTRAINED_DESCRIPTION
+from camac_dra.training.evaluation.verdict import (
+    PRETRAINED,
+    PRETRAINED_DESCRIPTION,
+    UNTRAINED,
+    UNTRAINED_DESCRIPTION,
+)
 from camac_dra.training.evaluation.workers.spreading import Planned, dispatch, offload
 from camac_dra.training.starting_weights import has_starting_weights, with_starting_weights
 from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
-from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.errors import CamacError, OutOfTimeError
 from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
@@ -112,12 +117,13 @@ class AllocationTask(Task):
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
         has_untrained = has_starting_weights(policy)
-        expect_stages(1 + (learning is not None) + has_untrained + len(self.baseline_jobs(heuristics)))
+        pretrained, left_out = self._plan_pretrained(policy, run)
+        num_agent_rows = 1 + (learning is not None) + has_untrained + (pretrained is not None)
+        expect_stages(num_agent_rows + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
         trained = _plan(policy, partial(evaluate_held_out, policy, self.config))
         untrained = self._plan_untrained(policy) if has_untrained else []
         results = [trained()]
-        left_out = {}
         with time_limit(seconds):
             planned = plan_baselines(self, heuristics, background)
             if learning is not None:
@@ -135,7 +141,12 @@ class AllocationTask(Task):
             # Programs may read the rows by position, and expect this one early only for pretrained agents.
             index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
             best = max((result() for result in untrained), key=lambda result: result.efficiency.mean())
-            results.insert(index, replace(best, name=UNTRAINED, description=UNTRAINED_DESCRIPTION))
+            is_adapted = pretrained is not None or PRETRAINED in left_out
+            description = "the same network with random weights" if is_adapted else UNTRAINED_DESCRIPTION
+            results.insert(index, replace(best, name=UNTRAINED, description=description))
+        if pretrained is not None:
+            begin_stage(PRETRAINED)
+            results.append(replace(pretrained(), name=PRETRAINED, description=PRETRAINED_DESCRIPTION))
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -169,6 +180,21 @@ class AllocationTask(Task):
             agents.action_mode = mode
             planned.append(_plan(agents, partial(evaluate_held_out, agents, self.config)))
         return planned
+
+    def _plan_pretrained(
+        self, policy: RequestPolicy, run: str
+    ) -> tuple[Planned[EvaluationResult] | None, dict[str, str]]:
+        """Plan the evaluation of the policy's initial agents, or return the reason to leave their row out."""
+        from camac_dra.training.initial_agents import load_initial_agents
+
+        config = training_config(policy)
+        if config is None or config.training.initial_checkpoint is None:
+            return None, {}
+        try:
+            agents = load_initial_agents(config, self.config.environment.held_out(), run)
+        except CamacError as error:
+            return None, {PRETRAINED: str(error)}
+        return _plan(agents, partial(evaluate_held_out, agents, self.config)), {}
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
