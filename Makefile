@@ -55,7 +55,7 @@ $(libraries): requirements.txt setup.py camac_dra/__init__.py $(installed_torch)
 	@touch $@
 
 $(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting environment/observations environment/scenarios/job_shop utils))
-	@$(bin)/python -m camac_dra.holding.precompile
+	@$(bin)/python -m camac_dra.precompile
 	@touch $@
 
 $(dev_libraries): requirements-dev.txt $(libraries)

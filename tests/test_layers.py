@@ -24,6 +24,8 @@ LAYERS = (
 )
 CORE = ("models.acting", "models.factory", "deployment.runtime")
 APPLICATIONS = ("models.forecasting", "models.networks.slack")
+JOB_SHOP = "environment.scenarios.job_shop"
+MANUFACTURING = "environment.scenarios.manufacturing"
 
 
 def lint_imports(pyproject: Path, folder: Path) -> subprocess.CompletedProcess[str]:
@@ -43,7 +45,8 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
     package = folder / "camac_dra"
     package.mkdir()
     (package / "__init__.py").touch()
-    for module in (*LAYERS, "models.networks", *CORE, *APPLICATIONS):
+    parents = ("models.networks", "environment.scenarios")
+    for module in (*LAYERS, *parents, *CORE, *APPLICATIONS, JOB_SHOP, MANUFACTURING):
         path = package.joinpath(*module.split("."))
         path.mkdir()
         (path / "__init__.py").write_text(imports.get(module, ""))
@@ -53,7 +56,7 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
 def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
-    assert "3 kept, 0 broken" in result.stdout
+    assert "4 kept, 0 broken" in result.stdout
     assert "No matches for ignored import" not in result.stdout
 
 
@@ -107,6 +110,14 @@ def test_linter_detects_imports_of_a_way_of_bidding_in_the_core(root: Path, tmp_
     for module in CORE:
         for application in APPLICATIONS:
             assert f"camac_dra.{module} -> camac_dra.{application}" in " ".join(result.stdout.split())
+
+
+@pytest.mark.slow
+def test_linter_detects_imports_of_manufacturing_in_the_job_shop(root: Path, tmp_path: Path) -> None:
+    make_package(tmp_path, {JOB_SHOP: f"import camac_dra.{MANUFACTURING}"})
+    result = lint_imports(root / "pyproject.toml", tmp_path)
+    assert result.returncode == 1
+    assert f"camac_dra.{JOB_SHOP} -> camac_dra.{MANUFACTURING}" in " ".join(result.stdout.split())
 
 
 def test_only_rllib_and_adapter_packages_import_rllib(root: Path) -> None:

@@ -75,6 +75,7 @@ class Dynamics(ABC):
         num_choices: the number of actions L, if `Offer.features` has one row per action; otherwise None.
             The last feature in each row marks whether that action is valid. Use such a scenario with
             ``observation_type: field`` and a network that compares actions (``model.type: choice``).
+        shuffles_instances: whether `choose_instances` draws at random. Training sets it in workers.
     """
 
     has_patience: ClassVar[bool] = False
@@ -86,6 +87,7 @@ class Dynamics(ABC):
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
     num_features: int = 0
     num_choices: int | None = None
+    shuffles_instances: bool = False
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Set up ``num_envs`` parallel environments for ``problem``, subject to ``constraints``."""
@@ -151,6 +153,16 @@ class Dynamics(ABC):
     def unused_options(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
         """Return the options that have no effect on the selected data. The command line refuses them."""
         return ()
+
+    def choose_instances(self, count: int, rng: np.random.Generator, episode: int) -> np.ndarray:
+        """Return the indices (B,) of the instances that `begin` should start, out of a file's ``count``.
+
+        They follow the file's order, and ``rng`` is not used, except in a training worker. Each worker draws
+        its own at random, so that no part of the file depends on a worker that is late or lost.
+        """
+        if self.shuffles_instances:
+            return np.resize(rng.permutation(count), self.num_envs)
+        return (episode * self.num_envs + np.arange(self.num_envs)) % count
 
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:

@@ -536,6 +536,12 @@ class UnobservedEnvironment(VectorEnvironment):
         return np.empty((self.num_envs, self.num_agents, 0), np.float32)
 
 
+def shuffle_instances(env: object) -> None:
+    """Have a worker's scenario draw a file's instances at random. Other environments are left alone."""
+    if isinstance(env, VectorEnvironment):
+        env.dynamics.shuffles_instances = True
+
+
 def _check_num_envs(num_envs: int, alike: int) -> None:
     if num_envs < 1:
         raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")

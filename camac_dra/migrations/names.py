@@ -42,6 +42,9 @@ MOVED = {  # {old module: {new module: names}}
         "camac_dra.environment.adapters.pettingzoo": "ParallelEnvironment parallel_env"
     },
     "camac_dra.environment.faces.rllib": {"camac_dra.environment.adapters.rllib": "RLlibEnvironment"},
+    "camac_dra.environment.scenarios.manufacturing": {
+        "camac_dra.environment.scenarios.dispatching": "DispatchingRule"
+    },
     "camac_dra.training.deploy": {"camac_dra.deployment.runtime.deploy": "Deployed Request deploy"},
     "camac_dra.training.evaluation": {"camac_dra.training.evaluation.comparison": "compare"},
     "camac_dra.training.ray_session": {

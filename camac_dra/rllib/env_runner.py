@@ -35,6 +35,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
+from camac_dra.environment.vector_environment import shuffle_instances
 from camac_dra.rllib.critics import has_centralized_critic
 from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
@@ -149,6 +150,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         self._env_seed = int(seed)
         with in_worker(self.worker_index or 0, runners):
             core = self._make_core(dict(settings), self._env_seed)
+        if self.worker_index and not self.config.in_evaluation:
+            shuffle_instances(core)
         self.env = ArrayEnv(core, is_vectorized(self.config.env))
         self._credit = RewardCredit.of(core, self.config.gamma)
         set_needs_reset(self, True)

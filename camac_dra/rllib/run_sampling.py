@@ -13,6 +13,7 @@ from ray.rllib.env.env_context import EnvContext
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
+from camac_dra.environment.vector_environment import shuffle_instances
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.training.environments import vector_factory
@@ -36,6 +37,8 @@ class RunEnvironment(RLlibEnvironment):
         super().__init__(problem, make_agreement(run))
         self.core.set_deferral_price(run.training.deferral_price)
         self.core.switch_cost = run.training.switch_cost
+        if config.worker_index:
+            shuffle_instances(self.core)
 
     @staticmethod
     def vectorized(

@@ -15,7 +15,7 @@ Axes, always in this order: B parallel environments, N orders, L operations per 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Literal
 
 import numpy as np
@@ -24,11 +24,21 @@ from pydantic import Field
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics_api import Records
-from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios import shop_floor
+from camac_dra.environment.scenarios.dispatching import (
+    FULL_GRANT,
+    LOOK_AHEAD,
+    MAX_DURATION,
+    EarliestDue,
+    FirstInFirstOut,
+    MostWork,
+    ShortestTime,
+    TardinessCost,
+    order_slack,
+)
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.migrations.names import moved_from
 from camac_dra.tables.orders import read_shops, select_shops
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -36,13 +46,10 @@ from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop
 
-MAX_DURATION = 99  # maximum duration of a sampled operation; the minimum is 1 (Taillard 1993)
-LOOK_AHEAD = 3.0  # slack, in mean operation times, over which urgency decays by a factor of e
 PROXIMITY_SCALE = (
     2.0  # distance, in mean operation times, over which a machine's proximity decays by a factor of e
 )
 FAILURE_HORIZON = 5.0  # failures are sampled up to this multiple of the best makespan
-FULL_GRANT = 1.0 - 1e-9  # share of a machine that an order needs in order to start
 
 
 class Settings(Section):
@@ -84,74 +91,6 @@ class Settings(Section):
         if self.time_between_failures is None:
             return 0
         return int(FAILURE_HORIZON * makespan / self.time_between_failures) + 1
-
-
-class DispatchingRule(Heuristic):
-    """Base class for dispatching rules: each free machine starts its highest-priority waiting order.
-
-    Ties go to the lowest index. A machine never waits for an order that has not arrived yet.
-    """
-
-    priority: Callable[[World], np.ndarray]  # maps the floor to priorities (B, N) on any scale
-
-    def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return bids (B, N, M)."""
-        self.field(env)
-        floor = env.state.world
-        priority = self.priority(floor)
-        low = priority.min(axis=1, keepdims=True)
-        spread = np.ptp(priority, axis=1, keepdims=True)
-        bids = 0.1 + 0.9 * (priority - low) / np.maximum(spread, 1e-9)  # (B, N)
-        arrived = floor["ready"] <= floor["clock"][:, None]
-        return env.state.offer.most * (bids * arrived)[..., None]
-
-
-class ShortestTime(DispatchingRule):
-    """The shortest processing time (SPT) rule: the order with the shortest next operation goes first."""
-
-    name = "spt"
-    description = "the shortest operation first"
-    priority = staticmethod(lambda floor: -floor["time"])
-
-
-class MostWork(DispatchingRule):
-    """The most work remaining (MWKR) rule: the order with the most processing time left goes first."""
-
-    name = "mwkr"
-    description = "the order with the most work remaining first"
-    priority = staticmethod(lambda floor: floor["left"])
-
-
-class FirstInFirstOut(DispatchingRule):
-    """The first in, first out (FIFO) rule: the order that reached the machine earliest goes first."""
-
-    name = "fifo"
-    description = "the order that reached the machine first"
-    priority = staticmethod(lambda floor: -floor["ready"])
-
-
-class EarliestDue(DispatchingRule):
-    """The earliest due date (EDD) rule: the order that is due soonest goes first."""
-
-    name = "edd"
-    description = "the order that is due first"
-    priority = staticmethod(lambda floor: -floor["due"])
-
-
-class TardinessCost(DispatchingRule):
-    """The apparent tardiness cost (ATC) rule, which favours short operations and orders with little slack.
-
-    The rule is from Vepsalainen and Morton (1987). The priority used here is the logarithm of their index.
-    """
-
-    name = "atc"
-    description = "the shortest operation first, with lower priority for orders that have more slack"
-
-    @staticmethod
-    def priority(floor: World) -> np.ndarray:
-        """Return the orders' priorities (B, N)."""
-        slack = _slack(floor) / (LOOK_AHEAD * floor["mean"][:, None])
-        return -np.log(np.maximum(floor["time"], 1e-9)) - slack
 
 
 class Manufacturing(Dynamics):
@@ -222,17 +161,16 @@ class Manufacturing(Dynamics):
         self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start episodes with the next problem instances in the file, or with random instances.
+        """Start episodes with problem instances of the file, or with random instances.
 
         A random instance has random durations, and each order's route visits every machine.
         """
         settings = self.settings
-        batch_size = self.cells[0]
         if self._orders is None:
             times = rng.integers(1, MAX_DURATION + 1, self.cells).astype(float)  # (B, N, M)
             floor = self.initial_floor(times, np.argsort(rng.random(self.cells), axis=2))
         else:
-            self._chosen = (episode * batch_size + np.arange(batch_size)) % len(self._orders["times"])
+            self._chosen = self.choose_instances(len(self._orders["times"]), rng, episode)
             times, route, *starts = (table[self._chosen] for table in self._orders.values())
             floor = self.initial_floor(times, route)
             floor["best_known"] = self._best_known[self._chosen]
@@ -439,11 +377,9 @@ class Manufacturing(Dynamics):
         )  # ``near`` was computed at reset
         out[..., 7:10] = world["near"] @ needs * passed[..., None]
         if self.settings.minimise == "tardiness":
-            out[..., 10] = np.exp(-_slack(world) / (LOOK_AHEAD * mean))
+            out[..., 10] = np.exp(-order_slack(world) / (LOOK_AHEAD * mean))
         out[~left] = 0.0
         return out
 
 
-def _slack(floor: World) -> np.ndarray:
-    """Return the total time (B, N) that each order can still wait without being late."""
-    return np.maximum(floor["due"] - floor["clock"][:, None] - floor["left"], 0.0)
+__getattr__ = moved_from(__name__)

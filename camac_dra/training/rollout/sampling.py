@@ -16,6 +16,7 @@ import torch
 
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
+from camac_dra.environment.vector_environment import shuffle_instances
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
@@ -286,6 +287,8 @@ class EnvRunner:
         self._draw_seeds(0)
         with in_worker(worker_index, config.training.num_workers):
             self.env = factory(num_envs, self.env_seed)
+        if worker_index:
+            shuffle_instances(self.env)
         self._episodes = EpisodeManager(
             self.env,
             gamma=None if learner.sums_rewards else config.model.gamma,

@@ -22,7 +22,7 @@ from matplotlib.figure import Figure
 
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.oracle import record_episodes, solve_oracle
-from camac_dra.environment.scenarios.manufacturing import MostWork
+from camac_dra.environment.scenarios.dispatching import MostWork
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.policy_loading import load_policy_for

@@ -9,8 +9,8 @@ import numpy as np
 
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.scenarios.dispatching import DispatchingRule
 from camac_dra.environment.scenarios.job_shop.tabu_search import tabu_search
-from camac_dra.environment.scenarios.manufacturing import DispatchingRule
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.vector_environment import VectorEnvironment
 

@@ -7,6 +7,7 @@ Axes: B environments, N orders, M machines.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, ClassVar
 
 import numpy as np
@@ -14,6 +15,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.dynamics_api import Records
+from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
@@ -25,7 +27,6 @@ from camac_dra.environment.scenarios.job_shop.instances import (
     with_bottleneck,
 )
 from camac_dra.environment.scenarios.job_shop.outlook import ShopView
-from camac_dra.environment.scenarios.manufacturing import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.errors import ConfigurationError
@@ -100,12 +101,12 @@ class JobShop(Dynamics):
         self._min_bidders = 2
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start the file's next shops, or random ones of each shape in turn."""
+        """Start shops of the file, or random ones of each shape in turn."""
         self._min_bidders = 2
         self._shops = []
         real_times = []
-        for number in range(episode * self.num_envs, (episode + 1) * self.num_envs):
-            self._shops.append(shop := self._shop(number, rng))
+        for shop in self._next_shops(rng, episode):
+            self._shops.append(shop)
             real_times.append(events.draw_real_times(shop.time, self.settings.sigma, rng))
         floor = events.open_floor(self._shops, real_times, self.num_agents, self.num_resources)
         operation_counts = np.zeros((self.num_envs, self.num_agents, self.num_resources))
@@ -119,9 +120,14 @@ class JobShop(Dynamics):
             "operation_counts": operation_counts,  # (B, N, M)
         }
 
-    def _shop(self, number: int, rng: np.random.Generator) -> Shop:
+    def _next_shops(self, rng: np.random.Generator, episode: int) -> Iterator[Shop]:
+        """Return the shops lazily, since a random shop and its real times are drawn in turn."""
         if self._file:
-            return self._file[number % len(self._file)]
+            return (self._file[index] for index in self.choose_instances(len(self._file), rng, episode))
+        first = episode * self.num_envs
+        return (self._random_shop(first + index, rng) for index in range(self.num_envs))
+
+    def _random_shop(self, number: int, rng: np.random.Generator) -> Shop:
         orders, machines = self.settings.shapes[number % len(self.settings.shapes)]
         shop = random_shop(f"random_{number}", orders, machines, rng)
         return with_bottleneck(shop, rng) if rng.random() < self.settings.bottleneck_share else shop

@@ -10,8 +10,8 @@ from typing import Annotated
 import numpy as np
 from pydantic import Field
 
+from camac_dra.environment.scenarios.dispatching import MAX_DURATION
 from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
-from camac_dra.environment.scenarios.manufacturing import MAX_DURATION
 from camac_dra.tables.orders import MAX_OPERATIONS, read_shops, select_shops
 from camac_dra.utils.schema.base import Count, CountOrZero, Place, Section, Text
 from camac_dra.utils.shop import Shop

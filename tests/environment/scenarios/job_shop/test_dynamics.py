@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.scenarios.dispatching import MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop import baselines, events
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.features import FEATURES
-from camac_dra.environment.scenarios.manufacturing import MostWork, ShortestTime
 from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate

@@ -1,0 +1,44 @@
+"""Compile all inner loops ahead of their use: ``python -m camac_dra.precompile``."""
+
+from __future__ import annotations
+
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
+
+import numpy as np
+
+from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.holding.jobs import job_records
+from camac_dra.holding.prices import HORIZON
+from camac_dra.holding.replay import Holder, replay
+from camac_dra.planning.precompile import precompile
+from camac_dra.utils.config.config_loader import build_config
+
+
+def _compile_forecasts() -> None:
+    from camac_dra.models.forecasting.network import compile_loops  # only this process needs torch
+
+    compile_loops()
+
+
+def _compile_job_shop() -> None:
+    env = VectorEnvironment(build_config("job_shop").environment)
+    env.reset()
+    TabuPlanner().begin(env)
+    env.step_requests(env.state.offer.most)
+
+
+def main() -> None:
+    """Compile the loops in two processes."""
+    with ProcessPoolExecutor(1, get_context("spawn")) as pool:
+        forecasts = pool.submit(_compile_forecasts)
+        precompile()
+        job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
+        replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
+        _compile_job_shop()
+        forecasts.result()
+
+
+if __name__ == "__main__":
+    main()
