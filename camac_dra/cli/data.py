@@ -6,6 +6,7 @@ import os
 from collections.abc import Collection, Iterator, Mapping
 from typing import Any
 
+from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
 from camac_dra.utils.command_line import path_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -14,24 +15,30 @@ DATA = {
     "--data": path_option(
         "FILE",
         "Read the scenario's own input from this CSV or Excel file: charging sessions for smart_grid, pods "
-        "for cloud, or orders for job_shop and manufacturing. Orders have the columns order, machine and "
-        "time, or are an OR-Library or Taillard text file.",
-    )
+        "for cloud, or orders for a shop. Orders have at least the columns order, machine and time, or are "
+        "an OR-Library, Taillard or .fjs text file.",
+    ),
+    **ORDER_FLAGS,
 }
 SCHEDULE = {
     "--schedule": path_option(
         "FILE.csv", "Write the job shop's schedules to this file, and a Gantt chart to FILE.svg."
     )
 }
-_OPTIONS = "environment.dynamics.options"
-_TEST_OPTIONS = f"{_OPTIONS}.evaluation"
 
 
 def with_data(
-    config: Config, path: str | None, overrides: Mapping[str, Any], *, trains: bool, is_stored: bool = False
+    config: Config,
+    path: str | None,
+    overrides: Mapping[str, Any],
+    flags: Mapping[str, Any] | None = None,
+    *,
+    trains: bool,
+    is_stored: bool = False,
 ) -> Config:
     """Return ``config`` with the file at ``path`` as its test data, and also as training data if it trains.
 
+    ``flags`` say how to read a file of orders; see `order_flags`.
     A configuration that ``is_stored`` in a run keeps its sizes, unless it gets new data or settings.
 
     Raises:
@@ -42,7 +49,7 @@ def with_data(
 
     scenario = dynamics_class(config.environment)
     settings = list(_dotted_names(overrides))
-    chosen = config if path is None else _select_file(config, path, settings, trains=trains)
+    chosen = config if path is None else _select_file(config, path, flags or {}, settings, trains=trains)
     if not is_stored or path is not None or any(name.startswith("environment") for name in settings):
         chosen = make_room_for_data(chosen, settings, trains=trains)
     played = chosen if trains else chosen.held_out()
@@ -51,11 +58,11 @@ def with_data(
         return chosen
     fitted = fit_run_to_data(played)
     for setting in settings:
-        used = chosen if setting.startswith(_TEST_OPTIONS) else fitted
+        used = chosen if setting.startswith(TEST_OPTIONS) else fitted
         if used.value_at(setting) != config.value_at(setting):
             raise ConfigurationError(
                 f"--{setting}: would have no effect, because the scenario's data decide it. Select the data "
-                f"with --data, and filter the test data under {_TEST_OPTIONS}"
+                f"with --data, and filter the test data under {TEST_OPTIONS}"
             )
     return fitted if trains else chosen
 
@@ -63,7 +70,7 @@ def with_data(
 def _dotted_names(overrides: Mapping[str, Any]) -> Iterator[str]:
     """Yield the overrides' dotted names. A section that holds the scenario's options yields its entries."""
     for setting, value in overrides.items():
-        if not f"{_TEST_OPTIONS}.".startswith(f"{setting}."):
+        if not f"{TEST_OPTIONS}.".startswith(f"{setting}."):
             yield setting
         elif isinstance(value, Mapping):
             yield from _dotted_names({f"{setting}.{name}": entry for name, entry in value.items()})
@@ -76,40 +83,44 @@ def _refuse_unused_options(config: Config, settings: Collection[str], *, trains:
     dynamics = dynamics_class(problem)
     for name in dynamics.unused_options(problem.held_out()):
         is_trained_with = trains and name not in dynamics.unused_options(problem)
-        for section in (_TEST_OPTIONS,) if is_trained_with else (_TEST_OPTIONS, _OPTIONS):
+        for section in (TEST_OPTIONS,) if is_trained_with else (TEST_OPTIONS, OPTIONS):
             if f"{section}.{name}" in settings:
                 raise ConfigurationError(
                     f"--{section}.{name}: would have no effect, because it describes generated data. Remove "
-                    f"it, or the file that --data or {_TEST_OPTIONS} selects"
+                    f"it, or the file that --data or {TEST_OPTIONS} selects"
                 )
 
 
-def _select_file(config: Config, path: str, settings: Collection[str], *, trains: bool) -> Config:
+def _select_file(
+    config: Config, path: str, flags: Mapping[str, Any], settings: Collection[str], *, trains: bool
+) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
-    problem = config.environment
+    problem = with_order_flags(config.environment, flags, settings, trains=trains)
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)
     if problem.dynamics.family == "sessions":  # its settings have their own section
         from camac_dra.environment.scenarios.smart_grid.own_site import with_sessions
 
         return with_sessions(config, path, settings, trains=trains)
-    if (selection := dynamics_class(problem).data_options(path)) is None:
+    if (selection := dynamics_class(problem).select_data(problem, path, trains=trains)) is None:
         raise ConfigurationError(
             f"--data: {problem.factory or problem.dynamics.kind!r} takes its input from the environment "
             "settings. Use --scenario smart_grid for sessions, cloud for pods, or job_shop for orders"
         )
-    chosen, num_episodes = selection
+    selected, num_episodes = selection
+    shared = {name: value for name, value in selected.items() if name != "evaluation"}
 
-    def select(options: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    def select(options: Mapping[str, Any], chosen: Mapping[str, Any], prefix: str) -> dict[str, Any]:
         """Apply the selection, but keep a filter, such as instances, that the command line sets."""
         given = {name: options[name] for name in chosen if f"{prefix}.{name}" in settings}
         return {**options, **chosen, **{name: value for name, value in given.items() if not chosen[name]}}
 
-    options = select(problem.dynamics.options, _OPTIONS) if trains else dict(problem.dynamics.options)
-    options["evaluation"] = select(options.get("evaluation", {}), _TEST_OPTIONS)
+    options = select(problem.dynamics.options, shared, OPTIONS) if trains else dict(problem.dynamics.options)
+    for_test = shared | selected.get("evaluation", {})
+    options["evaluation"] = select(options.get("evaluation", {}), for_test, TEST_OPTIONS)
     episodes = "training.evaluation_episodes"
-    config = config.with_value(_OPTIONS, options)
+    config = config.with_value(OPTIONS, options)
     return config if episodes in settings or not num_episodes else config.with_value(episodes, num_episodes)
 
 

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli import deploy_jobs
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
+from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import (
     cluster_address,
@@ -190,7 +191,9 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     folder, config = resolve_checkpoint_and_config(args, settings)
     if config.environment.factory is not None:
         refuse_allocation_options(_given_options(args))
-    config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
+    config = with_data(
+        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
+    )
     check_output_files(config, args.schedule, args.json)
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")

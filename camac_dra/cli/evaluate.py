@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
+from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import (
     cluster_address,
@@ -108,7 +109,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _check_outputs(args)
     workers, address = _worker_options(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
-    config = with_data(config, args.data, overrides, trains=False, is_stored=uses_stored_config(args))
+    config = with_data(
+        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
+    )
     check_output_files(config, args.schedule, args.json)
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()

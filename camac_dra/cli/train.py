@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli import deploy
 from camac_dra.cli.data import DATA, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
+from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
@@ -50,7 +51,9 @@ OPTIONS = {
 
 
 def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = with_data(build_config(args.config, overrides, args.size), args.data, overrides, trains=True)
+    config = with_data(
+        build_config(args.config, overrides, args.size), args.data, overrides, order_flags(args), trains=True
+    )
     address = cluster_address(args)
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(

@@ -7,6 +7,7 @@ from typing import Any
 
 from camac_dra.cli.data import DATA, with_data
 from camac_dra.cli.options import CONFIG
+from camac_dra.cli.order_flags import order_flags
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 
@@ -22,7 +23,9 @@ OPTIONS = {
 
 
 def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = with_data(build_config(args.config, overrides, args.size), args.data, overrides, trains=True)
+    config = with_data(
+        build_config(args.config, overrides, args.size), args.data, overrides, order_flags(args), trains=True
+    )
     from camac_dra.training.environments import check_training_setup
 
     check_training_setup(config)

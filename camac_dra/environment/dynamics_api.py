@@ -150,6 +150,17 @@ class Dynamics(ABC):
         return None
 
     @classmethod
+    def select_data(
+        cls, problem: EnvironmentConfig, path: str, *, trains: bool
+    ) -> tuple[dict[str, Any], int | None] | None:
+        """Return `data_options`. Override this if they depend on the problem, or on whether it ``trains``.
+
+        ``problem.held_out()`` has the options of flags such as ``--sheet``, but not yet the file. Options
+        that are returned under ``evaluation`` apply only to the test.
+        """
+        return cls.data_options(path)
+
+    @classmethod
     def unused_options(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
         """Return the options that have no effect on the selected data. The command line refuses them."""
         return ()

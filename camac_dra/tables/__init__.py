@@ -18,7 +18,7 @@ so there are no import cycles.
 
 ``strict_csv`` belongs to no layer. It reads the trace files of scenarios. These files have fixed columns, so
 the columns' roles need not be inferred. ``trace_cache`` keeps what was read from the small ones.
-``orders`` and ``shop_formats`` read job shops, which ``utils.shop`` defines.
+``orders`` reads the shops of ``utils.shop``, with ``order_table/``, ``shop_formats`` and ``shop_limits``.
 """
 
 from camac_dra.tables.columns import Kind

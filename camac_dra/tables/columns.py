@@ -25,7 +25,7 @@ from camac_dra.utils.tabular.decimals import Choice, Clues, DecimalRule
 _MAJORITY = 0.8  # share of the cells that determines a column's type
 _PAIRS = r"^[^=,\s]+=[^=,\s]+(,[^=,\s]+=[^=,\s]+)+$"
 _MAX_KEYS = 100  # in such pairs; with more, the keys are data and would each take a whole column
-_MISSING_TEXTS = [
+MISSING_TEXTS = [
     "",
     "-",
     "--",
@@ -228,7 +228,7 @@ def _make_column(name: str, cells: pa.DictionaryArray) -> Column:
         alike = plain.dictionary_encode()
         codes = np.append(alike.indices.to_numpy(), -1)[codes]
         texts = alike.dictionary
-    return _blank_out(Column(name, codes.astype(np.int32), texts), _MISSING_TEXTS)
+    return _blank_out(Column(name, codes.astype(np.int32), texts), MISSING_TEXTS)
 
 
 def _blank_out(column: Column, texts: Sequence[str]) -> Column:

@@ -3,7 +3,9 @@
 An instance begins with its numbers of orders and machines, after any lines of description. Then come:
 
 - in the OR-Library's format, a line per order with pairs of machine and time. Machines count from 0;
-- in Taillard's format, a line of times per order, then a line of machines per order. Machines count from 1.
+- in Taillard's format, a line of times per order, then a line of machines per order. Machines count from 1;
+- in Brandimarte's format (.fjs), a line per order with its number of operations, and for each of them the
+  number of alternatives and their pairs of machine and time. Machines count from 1, unless one is 0.
 
 In a file of several instances, each has a title: either ``instance NAME`` or Taillard's ``Nb of jobs, ...``.
 """
@@ -14,14 +16,14 @@ import io
 import math
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
-from itertools import dropwhile, pairwise
+from itertools import dropwhile, islice, pairwise
 
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 
-Route = list[tuple[int, float]]  # each operation's machine, counted from 0, and its time
+Route = list[dict[int, float]]  # each operation's time by machine, counted from 0
 
 _NAMED_TITLE = re.compile(r"instance \S+", re.IGNORECASE)
 _TAILLARD_TITLE = re.compile(r"nb of jobs.*", re.IGNORECASE)
@@ -29,6 +31,7 @@ _LABEL = re.compile(r"(times|machines) ?:?", re.IGNORECASE)
 _DIVIDER = re.compile(r"\+\+\+.*")
 _NUMBERS = re.compile(r"\d+ \d[\d .]*")
 _SIZE = re.compile(r"(\d{1,9}) (\d{1,9})")
+_FLEXIBLE_SIZE = re.compile(_SIZE.pattern + r"(?: [\d.,]+)?")  # with the mean number of alternatives
 _TAILLARD_SIZE = re.compile(_SIZE.pattern + r"(?: \d+){0,4}")  # with two seeds and two outdated bounds
 
 
@@ -36,7 +39,8 @@ _TAILLARD_SIZE = re.compile(_SIZE.pattern + r"(?: \d+){0,4}")  # with two seeds 
 class _Line:
     """A line without its comment, and with single spaces between its words."""
 
-    place: str  # the file and the line number
+    path: str
+    number: int
     text: str
 
     @property
@@ -44,19 +48,21 @@ class _Line:
         return self.text.split()
 
     def error(self, rule: str, got: object) -> TraceError:
-        return TraceError(f"{self.place}: {rule}, got {shown(got)}")
+        return TraceError(f"{self.path}, line {self.number}: {rule}, got {shown(got)}")
 
 
 def has_instance(head: str) -> bool:
     """Return whether an instance begins in ``head``, the first lines of a file."""
     signs = (_SIZE, _TAILLARD_TITLE, _LABEL)
-    return any(sign.fullmatch(line.text) for line in _lines("", head) for sign in signs)
+    lines = list(_lines("", head))
+    return _has_flexible_size(lines) or any(sign.fullmatch(line.text) for line in lines for sign in signs)
 
 
-def parse_instances(path: str, text: str, stem: str) -> dict[str, list[Route]]:
+def parse_instances(path: str, text: str, stem: str, notes: list[str]) -> dict[str, list[Route]]:
     """Return the routes of each instance in ``text``, which was read from ``path``.
 
     An unnamed instance is called ``stem``, or ``stem_1``, ``stem_2`` and so on if the file has several.
+    Warnings are appended to ``notes``.
     """
     blocks = _split_instances(list(_lines(path, text)))
     instances: dict[str, list[Route]] = {}
@@ -66,7 +72,7 @@ def parse_instances(path: str, text: str, stem: str) -> dict[str, list[Route]]:
             name = block[0].words[1]
         if name in instances:
             raise block[0].error("each instance must have a different name", name)
-        instances[name] = _routes(block)
+        instances[name] = _routes(block, notes)
     return instances
 
 
@@ -74,7 +80,7 @@ def _lines(path: str, text: str) -> Iterator[_Line]:
     for number, line in enumerate(io.StringIO(text), 1):
         content = " ".join(line.partition("#")[0].split())
         if content and not _DIVIDER.fullmatch(content):
-            yield _Line(f"{path}, line {number}", content)
+            yield _Line(path, number, content)
 
 
 def _split_instances(lines: list[_Line]) -> list[list[_Line]]:
@@ -87,23 +93,78 @@ def _split_instances(lines: list[_Line]) -> list[list[_Line]]:
     return [lines]
 
 
-def _routes(block: list[_Line]) -> list[Route]:
-    """Parse one instance in either format."""
+def _has_flexible_size(lines: list[_Line]) -> bool:
+    """Return whether the lines start with three numbers, and continue without one of Taillard's labels."""
+    if len(lines) < 2 or len(lines[0].words) != 3:
+        return False
+    return bool(_FLEXIBLE_SIZE.fullmatch(lines[0].text) and _NUMBERS.fullmatch(lines[1].text))
+
+
+def _routes(block: list[_Line], notes: list[str]) -> list[Route]:
+    """Parse one instance in any format."""
+    if block[0].path.lower().endswith((".fjs", ".fjs.gz")) or _has_flexible_size(block):
+        return _flexible_routes(block)
+    return _fixed_routes(block, notes)
+
+
+def _fixed_routes(block: list[_Line], notes: list[str]) -> list[Route]:
+    """Parse one instance in the OR-Library's or Taillard's format."""
     size, *body = list(dropwhile(lambda line: not _NUMBERS.fullmatch(line.text), block)) or block[-1:]
     rows = [line for line in body if not _LABEL.fullmatch(line.text)]
     labelled = len(rows) < len(body)
-    found = (_TAILLARD_SIZE if labelled else _SIZE).fullmatch(size.text)
-    orders, machines = map(int, found.groups()) if found else (0, 0)
-    if not orders or not machines:
-        raise size.error("expected the numbers of orders and machines, as in '10 5'", size.text)
+    orders, machines = _size(size, _TAILLARD_SIZE if labelled else _SIZE)
     if labelled or (len(rows) > orders and len(rows[0].words) == machines):
         _check_count(size, rows, 2 * orders, "the times of each order, then the machines of each order")
         return [_taillard_route(*pair, machines) for pair in zip(rows[:orders], rows[orders:], strict=True)]
     routes = [_or_library_route(row, machines) for row in rows[:orders]]
     _check_count(size, rows, orders, "one for each order")
     if {len(route) for route in routes[:-1]} == {machines} and len(routes[-1]) < machines:
-        warn_once(f"{rows[-1].place}: the last route is shorter than all others. Is the file complete?")
+        notes.append(
+            f"Line {rows[-1].number}: the last route is shorter than all others. Is the file complete?"
+        )
     return routes
+
+
+def _flexible_routes(block: list[_Line]) -> list[Route]:
+    size, *rows = block
+    orders, machines = _size(size, _FLEXIBLE_SIZE)
+    _check_count(size, rows, orders, "one for each order")
+    with suppress(TraceError):
+        return [_flexible_route(row, range(1, machines + 1)) for row in rows]
+    routes = [_flexible_route(row, range(machines + 1)) for row in rows]
+    if any(machines in operation for route in routes for operation in route):
+        raise size.error("machines must count either from 0 or from 1", f"0 to {machines}")
+    return routes
+
+
+def _flexible_route(line: _Line, known: range) -> Route:
+    words = iter(line.words)
+    route = []
+    for _ in range(_count(line, next(words), "operations")):
+        count = _count(line, next(words, ""), "alternatives")
+        entries = list(islice(words, 2 * count))
+        pairs = zip(entries[::2], entries[1::2], strict=False)
+        route.append({_machine(line, machine, known): _time(line, time) for machine, time in pairs})
+        if len(route[-1]) != count:
+            rule = f"operation {len(route)} must have {count:,} different machines, each with a time"
+            raise line.error(rule, " ".join(entries))
+    if rest := " ".join(words):
+        raise line.error(f"the line must end after operation {len(route)}", rest)
+    return route
+
+
+def _size(line: _Line, pattern: re.Pattern[str]) -> tuple[int, int]:
+    found = pattern.fullmatch(line.text)
+    orders, machines = map(int, found.groups()) if found else (0, 0)
+    if not orders or not machines:
+        raise line.error("expected the numbers of orders and machines, as in '10 5'", line.text)
+    return orders, machines
+
+
+def _count(line: _Line, word: str, noun: str) -> int:
+    if not re.fullmatch(r"[1-9]\d{0,8}", word):
+        raise line.error(f"expected the number of {noun}, 1 or more", word)
+    return int(word)
 
 
 def _check_count(size: _Line, rows: list[_Line], count: int, meaning: str) -> None:
@@ -118,7 +179,7 @@ def _or_library_route(line: _Line, num_machines: int) -> Route:
     if len(words) % 2:
         raise line.error("an order must consist of pairs of machine and time, as in '0 29 1 78'", line.text)
     pairs = zip(words[::2], words[1::2], strict=True)
-    return [(_machine(line, machine, range(num_machines)), _time(line, time)) for machine, time in pairs]
+    return [{_machine(line, machine, range(num_machines)): _time(line, time)} for machine, time in pairs]
 
 
 def _taillard_route(times: _Line, machines: _Line, num_machines: int) -> Route:
@@ -127,7 +188,7 @@ def _taillard_route(times: _Line, machines: _Line, num_machines: int) -> Route:
             raise line.error(f"must have {num_machines:,} numbers, one for each machine", len(line.words))
     known = range(1, num_machines + 1)
     pairs = zip(machines.words, times.words, strict=True)
-    return [(_machine(machines, machine, known), _time(times, time)) for machine, time in pairs]
+    return [{_machine(machines, machine, known): _time(times, time)} for machine, time in pairs]
 
 
 def _machine(line: _Line, word: str, known: range) -> int:

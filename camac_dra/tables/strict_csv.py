@@ -47,26 +47,35 @@ class Trace:
             other names are normalised by `folded`.
     """
 
-    def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        path: str,
+        required: Sequence[str],
+        optional: Sequence[str] = (),
+        *,
+        file: TextFile | None = None,
+    ) -> None:
         """Open a trace file, check its header and count its rows.
 
         ``path`` is any file that `TextFile` can open, or ``builtin:NAME`` for data bundled with the package.
+        Pass ``file`` if it is already open.
 
         Raises:
             TraceError: the file is unreadable or empty, or a required column is missing or duplicated.
         """
         self._path = path
-        self._file = TextFile(Path(resolve_path(path)), MAX_BYTES)
+        self._file = file or TextFile(Path(resolve_path(path)), MAX_BYTES)
         self._part: pd.DataFrame | None = None  # the cells, if they are a single chunk
         self._header = self._find_header(required)
         self.columns = _canonical_headings(self._header.names, [*required, *optional])
         for note in self._file.notes + self._header.notes:
             self.warn(note)
-        self._check_required(required)
-        self._check_unused(required, optional)
+        self._check_header(required, optional)
         self._size = 0
         self._first: list[str] = []  # the cells of the first row
-        self._decimals = self._scan_rows()
+        clues = self._scan_rows()
+        self._decimal_rule = decimals.DecimalRule(self._header.separator, clues)
+        self._decimals = [self._decimal_rule.choose(column) for column in clues]
         if not self._size:
             raise TraceError(f"{path}: has no rows below its header")
 
@@ -190,7 +199,7 @@ class Trace:
 
     def _find_header(self, required: Sequence[str]) -> Header:
         head = head_of(next(with_line_feeds(self._file.chunks()), b""))
-        header = find_header_with(head, required)
+        header = self._header_in(head, required)
         if header is None:
             raise TraceError(f"{self._path}: the file is empty. It needs the columns {', '.join(required)}")
         if (line := data_above(head, header)) is not None:
@@ -198,13 +207,17 @@ class Trace:
             raise TraceError(f"{self._path}, line {line}: {problem}")
         return header
 
-    def _check_required(self, required: Sequence[str]) -> None:
+    def _header_in(self, head: str, required: Sequence[str]) -> Header | None:
+        return find_header_with(head, required)
+
+    def _check_header(self, required: Sequence[str], optional: Sequence[str]) -> None:
         if wrong := [name for name in required if self.columns.count(name) != 1]:
             names = self._header.names
             raise TraceError(
                 f"{self._path}, line {self._header.line}: the header must contain {', '.join(wrong)} "
                 f"exactly once, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
             )
+        self._check_unused(required, optional)
 
     def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
         """Warn about ignored columns that the user probably meant to be read.
@@ -223,8 +236,8 @@ class Trace:
             elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
                 self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
 
-    def _scan_rows(self) -> list[decimals.Choice]:
-        """Count the rows, store the first row or the only chunk, and return the decimal separators."""
+    def _scan_rows(self) -> list[decimals.Clues]:
+        """Count the rows, store the first row or the only chunk, and return clues to decimal separators."""
         clues = [decimals.Clues() for _ in self.columns]
         for cells in self._read_chunks(range(len(self.columns))):
             self._first = self._first or cells.iloc[0].tolist()
@@ -233,12 +246,18 @@ class Trace:
             for index, column in enumerate(clues):
                 if _is_numeric(texts := pa.array(cells[index])):
                     column.add(texts)
-        rule = decimals.DecimalRule(self._header.separator, clues)
-        return [rule.choose(column) for column in clues]
+        return clues
+
+    def _decimal_of(self, column: str) -> decimals.Choice:
+        return self._decimals[self.columns.index(column)]
+
+    def _label(self, column: str) -> str:
+        """Return a column's name for an error message."""
+        return column
 
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
         """Parse a column's cells as numbers. A cell that is non-numeric or includes a unit becomes NaN."""
-        choice = self._decimals[self.columns.index(column)]
+        choice = self._decimal_of(column)
         if choice.unfounded:
             rule = f"must be unambiguous ({decimals.REMEDY})"
             self._reject_cells(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, rule)
@@ -265,9 +284,8 @@ class Trace:
         if len(rows):
             line = cells.index[rows[0]]
             cell = cells.iloc[rows[0]]
-            raise TraceError(
-                f"{self._path}, line {line}: {column} {rule}, got {shown(cell)}.{did_you_mean(cell, known)}"
-            )
+            problem = f"{self._label(column)} {rule}, got {shown(cell)}.{did_you_mean(cell, known)}"
+            raise TraceError(f"{self._path}, line {line}: {problem}")
 
     def _cells(self, column: str) -> Iterator[pd.Series]:
         """Yield a column's text in chunks, indexed by line number."""

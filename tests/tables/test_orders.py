@@ -11,7 +11,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from camac_dra.tables import orders
+from camac_dra.tables import orders, shop_limits
+from camac_dra.tables.order_table.headings import REQUIRED
 from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.shop import Shop
@@ -57,7 +58,7 @@ def as_csv(routes: Routes) -> str:
 
 
 def as_workbook(routes: Routes) -> bytes:
-    return a_workbook({"Orders": [orders.COLUMNS, *rows_of(routes)]})
+    return a_workbook({"Orders": [REQUIRED, *rows_of(routes)]})
 
 
 def as_or_library(routes: Routes) -> str:
@@ -126,7 +127,7 @@ def test_orders_may_interleave_and_names_stay_as_typed(file: Path) -> None:
     (shop,) = read(file.with_suffix(".csv.gz"), gzip.compress(text.encode()))
     assert operations(shop) == [("NA", "m10", 1), ("NA", "007", 4), ("007", "m2", 0), ("1e3", "m2", 3)]
     assert (shop.name, shop.machines) == ("week", ("007", "m2", "m10"))
-    (shop,) = read(file, a_workbook({"Orders": [orders.COLUMNS, ["007", 4711.0, 1.125]]}))
+    (shop,) = read(file, a_workbook({"Orders": [REQUIRED, ["007", 4711.0, 1.125]]}))
     assert operations(shop) == [("007", "4711", 1.125)]
 
 
@@ -142,13 +143,6 @@ def test_likely_mistakes_cause_a_warning(file: Path, caplog: pytest.LogCaptureFi
     assert r"line 3: machine has 'saw 1' and 'saw\xa01'" in caplog.text
     read(file, "2 2\n0 1 1 1\n1 1")
     assert "line 3: the last route is shorter" in caplog.text
-
-
-def test_rows_that_contradict_a_step_column_get_a_warning(
-    file: Path, caplog: pytest.LogCaptureFixture
-) -> None:
-    read(file, "order,Step,machine,time\na,20,mill,1\nb,10,mill,1\na,10,saw,1\n")
-    assert "line 4: step is ignored" in caplog.text
 
 
 def test_invalid_best_known_is_ignored_without_limits(file: Path) -> None:
@@ -195,11 +189,11 @@ def test_bad_files_are_refused(file: Path, text: str, message: str) -> None:
 )
 def test_limits_are_exact(file: Path, monkeypatch: pytest.MonkeyPatch, limit: str, size: int) -> None:
     text = "".join(f"instance {name}\n2 3\n0 1\n0 1 1 1 2 1 0 1\n" for name in "abc")
-    monkeypatch.setattr(orders, limit, size - 1)
+    monkeypatch.setattr(shop_limits, limit, size - 1)
     with pytest.raises(TraceError, match=f"has {size} .* the limit is {size - 1}"):
         read(file, text)
     assert len(read(file, text, limited=False)) == 3
-    monkeypatch.setattr(orders, limit, size)
+    monkeypatch.setattr(shop_limits, limit, size)
     assert len(read(file, text)) == 3
 
 

@@ -26,7 +26,7 @@ _HELD = re.compile(
     r"(?i)((?:[cgt]pu|core|slot|node|machine|processor|gb)s?)"
     r"([ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hrs?|hours?|minutes?|days?))(?![a-z])"
 )
-_CAPITAL = r"(?<=[a-z])(?=[A-Z](?!_|\W|$))|(?<=[A-Z]{2})(?=[A-Z][a-z]{2})"  # begins a word: CPUCoreUsage
+CAPITAL = r"(?<=[a-z])(?=[A-Z](?!_|\W|$))|(?<=[A-Z]{2})(?=[A-Z][a-z]{2})"  # begins a word: CPUCoreUsage
 _SECONDS = {
     r"milli\w*|msecs?|ms": 1e-3,
     r"s|secs?|sek\w*|se[cg][ou]nd\w*": 1.0,
@@ -62,7 +62,7 @@ def words(name: str) -> tuple[str, ...]:
     name = re.sub(r"(?i)(?<![a-z])([kmg]?wh)(?![a-z])", lambda unit: unit[1].lower(), name)
     name = unicodedata.normalize("NFKD", _HELD.sub(r"\1", _RATE.sub("", name)))
     plain = unicodedata.normalize("NFC", "".join(sign for sign in name if not unicodedata.combining(sign)))
-    found = re.findall(r"\bm3|co2|[a-z]\d+|[^\W\d_]+|[$€£%°]", re.sub(_CAPITAL, " ", plain).casefold())
+    found = re.findall(r"\bm3|co2|[a-z]\d+|[^\W\d_]+|[$€£%°]", re.sub(CAPITAL, " ", plain).casefold())
     return tuple(part for word in found for part in _split_compound(word) or [word])
 
 

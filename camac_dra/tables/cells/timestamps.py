@@ -77,7 +77,7 @@ _DIGITS = re.compile(r"(\d{4})(\d\d)(\d\d)$")
 _LENGTH = (
     rf"^(?:(?P<days>\d+)(?:-| days?,? ))?(?P<h>\d{{1,3}}):{_REST}(?:\s*[-–]\s*\d\d?:\d\d)?$"  # 00:00-00:30
 )
-_SPELT_LENGTH = (
+SPELT_LENGTH = (
     r"(?i)^(?:(?P<days>\d+(?:\.\d+)?) ?d(?:ays?)?)? ?(?:(?P<h>\d+(?:\.\d+)?) ?h(?:(?:ou)?rs?)?)? ?"
     r"(?:(?P<m>\d+(?:\.\d+)?) ?m(?:in(?:ute)?s?)?)? ?(?:(?P<s>\d+(?:\.\d+)?) ?s(?:ec(?:ond)?s?)?)?$"
 )
@@ -148,7 +148,7 @@ def clock_share(texts: pa.Array) -> float:
 
 def duration_share(texts: pa.Array) -> float:
     """Return the share of texts that are a duration with units, such as 5m30s."""
-    return share(texts, _SPELT_LENGTH)
+    return share(texts, SPELT_LENGTH)
 
 
 def split_ranges(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
@@ -161,7 +161,7 @@ def split_ranges(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
 
 def parse_durations(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
     """Parse times of day and durations into seconds (D,)."""
-    found = parts(texts, _SPELT_LENGTH if spelt else _LENGTH)
+    found = parts(texts, SPELT_LENGTH if spelt else _LENGTH)
     days = np.nan_to_num(floats(found["days"])) * DAY
     if spelt:
         return days + sum(

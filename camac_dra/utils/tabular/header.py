@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from camac_dra.utils.tabular.decimals import NUMBER
@@ -37,17 +37,17 @@ def folded(heading: str) -> str:
     return re.sub(r"[\s_-]+", "_", unicodedata.normalize("NFKC", heading).strip().casefold())
 
 
-def find_header_with(head: str, names: Sequence[str]) -> Header | None:
+def find_header_with(head: str, names: Sequence[str], key: Callable[[str], str] = folded) -> Header | None:
     """Find a table's header row by looking for the expected column ``names`` in the text ``head``.
 
     The row that contains the most of these names is returned. If several rows tie, the first is returned. The
-    result is None if the text is empty.
+    result is None if the text is empty. ``key`` maps a heading to the folded name that it stands for.
     """
     wanted = set(map(folded, names))
     rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]
 
     def fit(row: Header) -> tuple[int, int, int]:
-        return len(wanted.intersection(map(folded, row.names))), -row.line, len(row.names)
+        return len(wanted.intersection(map(key, row.names))), -row.line, len(row.names)
 
     # No later row can beat a first line that has all the names.
     complete = [row for row in rows if row.line == 1 and fit(row)[0] == len(wanted)]

@@ -30,12 +30,21 @@ class TextFile:
         notes: messages for the user about the assumptions made while reading.
     """
 
-    def __init__(self, path: Path, max_bytes: int, sheet: str | None = None, hint: str = "left out:") -> None:
+    def __init__(
+        self,
+        path: Path,
+        max_bytes: int,
+        sheet: str | None = None,
+        hint: str = "left out:",
+        *,
+        fill_merged: bool = False,
+    ) -> None:
         """Open a file of at most ``max_bytes`` bytes.
 
         For a workbook, the sheet named ``sheet`` is read, or by default the first non-empty sheet. If the
         workbook has other sheets, a message that lists them is added to ``notes``. ``hint`` is the text that
-        precedes the list, such as "left out:" in "Sheet 'A' is read; left out: B, C."
+        precedes the list, such as "left out:" in "Sheet 'A' is read; left out: B, C." With ``fill_merged``, a
+        merged cell's value is repeated in each of its rows.
 
         Raises:
             TraceError: the file cannot be read, is too large, or is neither text nor a workbook.
@@ -46,7 +55,9 @@ class TextFile:
         self._sheet: bytes | None = None
         if is_workbook(next(unpacked(path, max_bytes), b"")):
             raw = b"".join(unpacked(path, max_bytes))
-            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MAX_BYTES), hint)
+            self._sheet, self.notes = sheet_as_text(
+                str(path), raw, sheet, min(max_bytes, MAX_BYTES), hint, fill_merged=fill_merged
+            )
         elif sheet is not None:
             raise TraceError(
                 f"{path}: cannot select sheet {sheet!r}. The file is not an Excel workbook (.xlsx)"

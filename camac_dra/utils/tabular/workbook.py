@@ -11,12 +11,13 @@ import io
 import re
 import zipfile
 import zlib
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import timedelta
 
 import numpy as np
-from python_calamine import CalamineError, CalamineWorkbook
+from python_calamine import CalamineError, CalamineSheet, CalamineWorkbook
 
 from camac_dra.utils.errors import TraceError, check_one_of
 from camac_dra.utils.tabular.decimals import AMBIGUOUS
@@ -48,7 +49,7 @@ def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
 
 
 def sheet_as_text(
-    name: str, raw: bytes, sheet: str | None, max_bytes: int, hint: str
+    name: str, raw: bytes, sheet: str | None, max_bytes: int, hint: str, *, fill_merged: bool = False
 ) -> tuple[bytes, list[str]]:
     """Convert one sheet of a workbook to comma-separated text.
 
@@ -60,6 +61,7 @@ def sheet_as_text(
         sheet: the sheet's name; None selects the first non-empty sheet.
         max_bytes: the size limit for the text.
         hint: the text to put before the names of the unread sheets, such as ``left out:``.
+        fill_merged: whether to repeat a merged cell's value in each of its rows.
 
     Returns:
         The text, and a list of messages for the user. If the workbook has other sheets, the list holds one
@@ -75,13 +77,37 @@ def sheet_as_text(
             if cells.end is not None:
                 check_size(name, cells.end[0] + 1, cells.end[1] + 1)
                 text = io.StringIO()
-                csv.writer(text, lineterminator="\n").writerows(
-                    map(_format_cell, row) for row in cells.iter_rows()
-                )
+                rows: Iterator[list[str]] = (list(map(_format_cell, row)) for row in cells.iter_rows())
+                if fill_merged:
+                    rows = _fill_merged(name, cells, rows, max_bytes)
+                csv.writer(text, lineterminator="\n").writerows(rows)
                 others = ", ".join(other for other in titles if other != title)
                 note = f"Sheet {title!r} is read; {hint} {others}."
                 return text.getvalue().encode(), [note] * bool(others)
     raise TraceError(f"{name}: all sheets are empty")
+
+
+def _fill_merged(
+    name: str, sheet: CalamineSheet, rows: Iterator[list[str]], max_bytes: int
+) -> Iterator[list[str]]:
+    """Yield the ``rows``, with each merged cell repeated down its first column. Empty rows stay empty."""
+    _, margin = sheet.start or (0, 0)  # the rows omit empty columns on the left
+    starting = defaultdict(list)
+    for (top, left), (bottom, _) in sheet.merged_cell_ranges or ():
+        if 0 <= left - margin < sheet.width:
+            starting[top].append((left - margin, bottom))
+    merged: dict[int, tuple[int, str]] = {}  # the last row and the text, by column
+    added = 0
+    for index, row in enumerate(rows):
+        if any(row):
+            for column, (bottom, text) in merged.items():
+                if index <= bottom and not row[column]:
+                    row[column] = text
+                    added += len(text)
+            merged.update({column: (bottom, row[column]) for column, bottom in starting.get(index, ())})
+        if added > max_bytes:
+            raise TraceError(f"{name}: the merged cells exceed the limit of {max_bytes:,} bytes of text")
+        yield row
 
 
 @contextmanager
@@ -162,5 +188,6 @@ def _format_cell(value: object) -> str:
         return f"{text}0" if re.fullmatch(AMBIGUOUS, text) else text  # unlike a text cell, it has one meaning
     if isinstance(value, timedelta):
         minutes, seconds = divmod(value.seconds, 60)
-        return f"{value.days}-{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}"
+        fraction = f".{value.microseconds:06d}" if value.microseconds else ""
+        return f"{value.days}-{minutes // 60:02d}:{minutes % 60:02d}:{seconds:02d}{fraction}"
     return str(value)

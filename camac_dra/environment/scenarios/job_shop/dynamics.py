@@ -84,6 +84,16 @@ class JobShop(Dynamics):
         return {"orders": path, "instances": None}, len(Settings(orders=path).read())
 
     @classmethod
+    def select_data(
+        cls, problem: EnvironmentConfig, path: str, *, trains: bool
+    ) -> tuple[dict[str, Any], int]:
+        """Select all shops of a file, which may need the problem's options to be read."""
+        file = Settings.for_data(problem, path)
+        if file == Settings(orders=path):
+            return cls.data_options(path)
+        return {"orders": path, "instances": None}, len(file.read())
+
+    @classmethod
     def unused_options(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
         """Return the options of random shops, if a file replaces them."""
         return () if cls.options_of(problem).orders is None else ("shapes", "bottleneck_share")

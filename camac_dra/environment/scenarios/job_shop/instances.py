@@ -5,15 +5,16 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import Annotated
+from typing import Annotated, ClassVar
 
 import numpy as np
 from pydantic import Field
 
 from camac_dra.environment.scenarios.dispatching import MAX_DURATION
+from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
 from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
-from camac_dra.tables.orders import MAX_OPERATIONS, read_shops, select_shops
-from camac_dra.utils.schema.base import Count, CountOrZero, Place, Section, Text
+from camac_dra.tables.shop_limits import MAX_OPERATIONS
+from camac_dra.utils.schema.base import Count, CountOrZero
 from camac_dra.utils.shop import Shop
 
 MAX_SIGMA = 2.0
@@ -23,15 +24,11 @@ _MAX_BATCH_CELLS = 50_000  # operations, or pairs of an order and a machine, in 
 Shape = Annotated[list[Count], Field(min_length=2, max_length=2)]
 
 
-class Settings(Section):
+class Settings(OrderFile):
     """The options of the job shop: its orders, the uncertainty of their times, and the planner's budget."""
 
-    orders: Place | None = Field(
-        None, description="Read the shops from this file or builtin:NAME. If null, they are random."
-    )
-    instances: list[Text] | None = Field(
-        None, description="Use only these instances of the file, in this order.", min_length=1
-    )
+    plain: ClassVar[bool] = True
+
     shapes: list[Shape] = Field(
         [[15, 10]], description="List the [orders, machines] of the random shops.", min_length=1
     )
@@ -54,26 +51,11 @@ class Settings(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Report instances that repeat or have no file, and shapes above the size limit."""
-        names = self.instances or []
-        if names and self.orders is None:
-            yield "instances", "needs orders beside it. For the test shops, set options.evaluation.instances"
-        if len(set(names)) < len(names):
-            yield "instances", f"must list each instance once, got {names}"
+        """Also report shapes above the size limit."""
+        yield from super().contradictions()
         orders, machines = map(max, zip(*self.shapes, strict=True))
         if orders * machines > MAX_OPERATIONS:
             yield "shapes", f"orders x machines must be at most {MAX_OPERATIONS:,}, got {orders} x {machines}"
-
-    def read(self) -> tuple[Shop, ...]:
-        """Return the selected shops of the file, or none without a file.
-
-        Raises:
-            TraceError: the file is malformed or too large.
-            ConfigurationError: an instance is not in the file.
-        """
-        if self.orders is None:
-            return ()
-        return select_shops(read_shops(self.orders), self.instances, self.orders)
 
 
 def random_shop(name: str, num_orders: int, num_machines: int, rng: np.random.Generator) -> Shop:

@@ -1,0 +1,135 @@
+"""The options that select a file of orders, and say how to read it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import date
+from pathlib import Path
+from typing import Annotated, Any, ClassVar, Self
+
+import numpy as np
+from pydantic import BeforeValidator, Field
+
+from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
+from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, seconds_in
+from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
+from camac_dra.tables.orders import read_orders, select_shops
+from camac_dra.utils.config.validation import checked
+from camac_dra.utils.errors import did_you_mean
+from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.shop import Shop, tardiness
+
+_READING_OPTIONS = ("columns", "sheet", "time_unit", "now")
+
+
+def _date_to_text(value: Any) -> Any:
+    return value.isoformat() if isinstance(value, date) else value
+
+
+class OrderFile(Section):
+    """A file of orders.
+
+    Attributes:
+        plain: whether the scenario takes only routes and times, without a choice of machines.
+    """
+
+    plain: ClassVar[bool] = False
+
+    orders: Place | None = Field(
+        None, description="Read the shops from this file or builtin:NAME. If null, they are random."
+    )
+    instances: list[Text] | None = Field(
+        None, description="Use only these instances of the file, in this order.", min_length=1
+    )
+    columns: dict[str, str | None] | None = Field(
+        None, description="Give the headings of columns, as in {order: Job}. An empty heading omits a column."
+    )
+    sheet: Text | None = Field(None, description="Read this sheet of a workbook. If null, the first is read.")
+    time_unit: Text | None = Field(
+        None, description="Set the unit of the schedule, and of times that state none: s, min, h or d."
+    )
+    now: Annotated[Text, BeforeValidator(_date_to_text)] | None = Field(
+        None, description="Set the date of time 0. If null, it is the earliest release date."
+    )
+
+    @classmethod
+    def for_data(cls, problem: EnvironmentConfig, path: str) -> Self:
+        """Return the options that read a whole ``--data`` file, given the arguments of `select_data`."""
+        options = problem.held_out().dynamics.options
+        reading = {name: options[name] for name in _READING_OPTIONS if options.get(name) is not None}
+        return checked(cls, {"orders": path, **reading}, "environment.dynamics.options")
+
+    def contradictions(self) -> Iterator[tuple[str, str]]:
+        """Report options that have no file or are invalid."""
+        for name in ("instances", *_READING_OPTIONS):
+            if getattr(self, name) and self.orders is None:
+                yield name, f"needs orders beside it. For the test shops, set options.evaluation.{name}"
+        if self.instances and len(set(self.instances)) < len(self.instances):
+            yield "instances", f"must list each instance once, got {self.instances}"
+        yield from self.invalid_reading_options()
+
+    def invalid_reading_options(self) -> Iterator[tuple[str, str]]:
+        """Report ``columns``, ``time_unit`` and ``now`` if they are malformed or have no effect here."""
+        for role, heading in (self.columns or {}).items():
+            if role not in ROLES:
+                yield "columns", f"can name {', '.join(ROLES)}, got {role!r}.{did_you_mean(role, ROLES)}"
+            elif role in REQUIRED and not heading:
+                yield "columns", f"{role} is required, so it needs a heading, as in {role}=HEADING"
+            elif role in PLANNING and heading and self.plain:
+                yield "columns", f"{role} would have no effect in this scenario. Instead, {USE_ORDER_BOOK}"
+        if self.time_unit and not seconds_in(self.time_unit):
+            yield "time_unit", f"must be s, min, h or d, got {self.time_unit!r}"
+        if self.now and self.plain:
+            yield "now", f"would have no effect in this scenario. For dates, {USE_ORDER_BOOK}"
+        elif self.now and not is_iso_date(self.now):
+            yield "now", f"{DATE_RULE}, got {self.now!r}"
+
+    def read(self) -> tuple[Shop, ...]:
+        """Return the selected shops, or none without a file. An unchanged file is parsed only once.
+
+        Raises:
+            TraceError: the file is malformed or too large.
+            ConfigurationError: an instance is not in the file.
+        """
+        if self.orders is None:
+            return ()
+        return select_shops(read_orders(self.orders, self._options()).shops, self.instances, self.orders)
+
+    def notes(self) -> tuple[str, ...]:
+        """Return plain sentences on what was read from a user's file, how, and what was ignored."""
+        if self.orders is None or self.orders.startswith(BUILTIN):
+            return ()
+        orders = read_orders(self.orders, self._options())
+        shops = select_shops(orders.shops, self.instances, self.orders)
+        notes = [f"Read {_describe_size(shops)} from {Path(self.orders).name}.", orders.layout, *orders.notes]
+        if not self.plain and all(shop.due is None for shop in shops):
+            notes.append("There are no due dates.")
+        elif 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
+            notes.append("Most orders would be late even in an empty shop. Check the units and time 0.")
+        return tuple(notes)
+
+    def _options(self) -> ReadOptions:
+        columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
+        return ReadOptions(columns, self.sheet, self.time_unit, self.now, self.plain)
+
+
+def _describe_size(shops: Sequence[Shop]) -> str:
+    options = np.concatenate([np.bincount(shop.operation) for shop in shops])  # (J,) per operation
+    orders = _counted(sum(len(shop.orders) for shop in shops), "order")
+    machines = _counted(len({name for shop in shops for name in shop.machines}), "machine")
+    choices = f" ({(options > 1).sum():,} with a choice of machines)" if options.max() > 1 else ""
+    instances = f" in {len(shops):,} instances" if len(shops) > 1 else ""
+    return f"{orders}, {_counted(len(options), 'operation')}{choices} and {machines}{instances}"
+
+
+def _counted(count: int, noun: str) -> str:
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"
+
+
+def _count_hopeless(shop: Shop) -> int:
+    """Return the number of orders that are late even if they never wait."""
+    if shop.due is None:
+        return 0
+    work = np.bincount(shop.order[shop.first_option], np.minimum.reduceat(shop.time, shop.first_option))
+    return int(np.count_nonzero(tardiness(work if shop.release is None else shop.release + work, shop.due)))

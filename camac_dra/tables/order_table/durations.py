@@ -1,0 +1,122 @@
+"""Convert the durations of an order table to one unit.
+
+A cell's unit is the first that is stated by the cell itself, its heading, its row, or ``--time_unit``.
+
+Shapes: O rows. Units are given by their length in seconds, and are NaN if unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+import pyarrow as pa
+
+from camac_dra.tables.cells.timestamps import SPELT_LENGTH, parse_durations
+from camac_dra.tables.order_table.headings import seconds_in, unit_in
+from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.schema.base import SECONDS, shown
+
+PASS_TIME_UNIT = "pass --time_unit s, min, h or d"
+_NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_400: "days", 604_800: "weeks"}
+_SHORT_CLOCK = r"\d+:\d\d"
+_CLOCK = r"(?:\d+(?:-| days?,? ))?\d+:\d\d(?::[0-5]\d(?:[.,]\d+)?)?"  # neither 1:30 PM nor 8:00-9:30
+
+
+def read_durations(
+    table: OrderTable, roles: Sequence[str], has_dates: bool
+) -> tuple[dict[str, np.ndarray], float]:
+    """Return the columns ``roles`` (O,), with NaN for empty cells, and their common unit.
+
+    Raises:
+        TraceError: a cell is not a duration, or a unit is needed but unknown.
+    """
+    row_units = _row_units(table)
+    parsed = {role: _parse(table, role, row_units) for role in roles}
+    stated = [role for role, (_, units, _) in parsed.items() if np.isfinite(units).any()]
+    given = seconds_in(table.options.time_unit or "")
+    if not stated and not has_dates:
+        if given:
+            raise TraceError(
+                f"--time_unit: would have no effect, because no dates or units are read from {table.path}. "
+                "Remove it"
+            )
+        return {role: values for role, (values, _, _) in parsed.items()}, np.nan
+    _, time_units, is_number = parsed["time"]
+    of_numbers = np.unique(time_units[is_number])
+    default = given or unit_in(table.headings["time"]) or (of_numbers[0] if len(of_numbers) == 1 else np.nan)
+    unit = (
+        default if np.isfinite(default) else min(of_numbers[np.isfinite(of_numbers)], default=SECONDS["min"])
+    )
+    table.warn(f"All times are counted in {_NAMES[unit]}.")
+    columns = {}
+    for role, (values, units, is_number) in parsed.items():
+        is_bare = np.isnan(units) & (np.abs(values) > 0.0)
+        if np.isnan(default):
+            reason = "dates" if has_dates else f"units in {shown(table.headings[stated[0]])}"
+            table.refuse(is_bare, role, f"needs a unit, because the table has {reason} ({PASS_TIME_UNIT})")
+        used = np.nan_to_num(units, nan=unit)
+        if (used[is_number] != unit).any() or (is_bare.any() and stated):
+            names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
+            table.warn(f"The numbers in {shown(table.headings[role])} are read as {names}.")
+        columns[role] = np.where(used == unit, values, values * used / unit)
+    return columns, unit
+
+
+def _row_units(table: OrderTable) -> np.ndarray:
+    """Return the units (O,) in the unit column. It is ignored if it has others, such as pieces."""
+    unknown = np.full(len(table.cells), np.nan)
+    if "unit" not in table:
+        return unknown
+    cells = table.cells["unit"]
+    units = cells.map({cell: seconds_in(cell) or np.nan for cell in cells.unique()}).to_numpy(float)
+    wrong = np.isnan(units) & (cells != "")
+    may_be_metres = cells.str.lower() == "m"
+    if wrong.any() and (table.options.plain or np.isnan(units[~may_be_metres]).all()):
+        table.ignore("unit", f"{table.example('unit', wrong)} is not a unit of time")
+        return unknown
+    table.refuse(wrong, "unit", "must be a unit of time, such as s, min, h or d")
+    if of_heading := unit_in(table.headings["time"]):
+        rule = f"must agree with the heading {shown(table.headings['time'])}"
+        table.refuse(np.isfinite(units) & (units != of_heading), "unit", rule)
+    if np.nanmin(units) == np.nanmax(units) and not table.options.time_unit:
+        return np.full(len(units), np.nanmin(units))
+    return units
+
+
+def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return a column's values (O,), their stated units (O,), and a mask (O,) of the plain numbers."""
+    values = table.numbers_or_nan(role)
+    is_number = np.isfinite(values)
+    units = np.full(len(values), unit_in(table.headings[role]) or np.nan)
+    if role in ("time", "setup"):
+        units = np.where(np.isnan(units), row_units, units)
+    if not is_number.all():
+        values = np.where(is_number, values, _in_seconds(table, role, units))
+        units = np.where(is_number | np.isnan(values), units, 1.0)
+    is_valid = np.isfinite(values) & ((values >= 0.0) | (role == "due"))
+    is_omitted = (table.cells[role] == "") & (role != "time")
+    number = "a finite number" if role == "due" else "a finite number, zero or more,"
+    other = "a duration such as 1:30" if role in ("time", "setup") else "a date such as 2024-03-01"
+    table.refuse(~(is_valid | is_omitted), role, f"must be {number} or {other}")
+    return values, units, is_number
+
+
+def _in_seconds(table: OrderTable, role: str, units: np.ndarray) -> np.ndarray:
+    """Return the durations (O,) of cells such as 1:30 and "90 min", and NaN for the others."""
+    cells = table.cells[role]
+    seconds = np.full(len(cells), np.nan)
+    is_short = cells.str.fullmatch(_SHORT_CLOCK).to_numpy()
+    if (is_clock := cells.str.fullmatch(_CLOCK).to_numpy()).any():
+        complete = cells.mask(is_short, cells + ":00")  # or the parser would guess which part is missing
+        seconds[is_clock] = parse_durations(pa.array(complete[is_clock].tolist()))
+    in_minutes = is_short & (units <= SECONDS["min"])
+    seconds[in_minutes] /= 60.0
+    for rows, meaning in ((in_minutes, "minutes and seconds"), (is_short & ~in_minutes, "hours and minutes")):
+        if rows.any():
+            table.warn(f"{table.example(role, rows)} in {shown(table.headings[role])} is read as {meaning}.")
+    spelt = cells.str.replace(r",(\d\d?\D)", r".\1", regex=True)  # 1,5 h
+    if (is_spelt := (spelt.str.count(SPELT_LENGTH).gt(0) & (cells != "")).to_numpy()).any():
+        seconds[is_spelt] = parse_durations(pa.array(spelt[is_spelt].tolist()), spelt=True)
+    return seconds

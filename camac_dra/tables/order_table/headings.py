@@ -1,0 +1,227 @@
+"""Match an order table's headings with their roles, such as "Work centre" with machine.
+
+A heading must match as a whole, apart from case, punctuation and a unit of time. Cells play no part.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache
+
+from camac_dra.tables.cells.headings import CAPITAL, unit_of_time
+from camac_dra.tables.cells.texts import abridge
+from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
+from camac_dra.utils import shell
+from camac_dra.utils.errors import TraceError, did_you_mean
+from camac_dra.utils.schema.base import SECONDS, shown
+from camac_dra.utils.tabular.header import folded
+from camac_dra.utils.tabular.layout import plain_heading
+
+REQUIRED = ("order", "machine", "time")
+PLANNING = ("due", "release", "weight", "setup", "family", "quantity")  # a plain job shop has none of them
+
+_ID = "(id|no|nr|num|number|nummer|code|index|idx)?"
+_ORDER = "(job|(work|production|prod|shop|manufacturing|job)?order|wo|(fertigungs)?auftrags?)"
+_MACHINE = "(machine|maschine|resource|equipment)"
+_CENTRE = "(workcent(er|re)|(work)?station|arbeitsplatz)"
+_CHOICE = "(eligible|allowed|usable|candidate|compatible|capable|possible|available)"
+_OPERATION = "(operation|oper|op|vorgangs?|arbeitsgang)"
+_PLANNED = "(planned|standard|std|estimated|est|expected)?"
+_WORK = "(processing|process|proc|run|operation|op|task|machine|machining|production|cycle|unit|piece)"
+_PER_PIECE = "(per)?(piece|pc|unit|part|item)"
+_WHEN = "(date|time|datetime|at|by|on)?"
+# The patterns of a role are in order of preference.
+_USUAL = {
+    "instance": ["instance"],
+    "order": [_ORDER + _ID, f"{_ORDER}(name|s)"],
+    "step": [
+        f"({_OPERATION}|step|task|route|routing|process)(seq|sequence|order){_ID}",
+        f"(route|routing|process)?step{_ID}|(seq|sequence){_ID}|{_OPERATION}(no|nr|num|number|index|idx)",
+        f"{_OPERATION}(id|nummer)",
+        _OPERATION,
+        f"(task|stage|position){_ID}|({_OPERATION}|step)name",
+    ],
+    "machine": [
+        f"({_CHOICE}|required|assigned)?{_MACHINE}{_ID}(s|options|list)?",
+        f"{_MACHINE}name",
+        f"{_CHOICE}?{_CENTRE}{_ID}s?",
+        f"{_CENTRE}name",
+    ],
+    "time": [
+        f"{_PLANNED}{_WORK}?(time|duration)s?({_PER_PIECE})?|dauer|bearbeitungszeit",
+        f"total{_WORK}?(time|duration)|hours|hrs|minutes|mins|seconds",
+    ],
+    "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
+    "quantity": [f"{_ORDER}?(quantity|qty)|pieces|pcs|menge|stückzahl", "(lot|batch)(size|quantity|qty)"],
+    "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit"],
+    "family": [f"setup(family|group|class){_ID}", f"(product|part|job)?family{_ID}"],
+    "release": [f"{_ORDER}?(released?|ready|earlieststart){_WHEN}s?|freigabe", f"{_ORDER}?arrival{_WHEN}"],
+    "due": [
+        f"{_ORDER}?due{_WHEN}s?",
+        f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
+    ],
+    "weight": ["(job|tardiness|priority)?weights?"],
+    "best_known": ["bestknown"],
+    "optimal_start": ["optimalstart"],
+}
+ROLES = tuple(_USUAL)
+_TIMED = ("time", "setup", "release", "due")  # their headings may state a unit
+_OTHER_UNITS = {"m": SECONDS["min"], "d": SECONDS["d"], "w": SECONDS["w"], "weeks": SECONDS["w"]}
+_MAX_LISTED = 30  # headings in a message
+
+
+@dataclass
+class Matching:
+    """The index of each role's column, and notes on the choice."""
+
+    indices: dict[str, int] = field(default_factory=dict)
+    unsupported: list[int] = field(default_factory=list)  # columns that only an order book can use
+    notes: list[str] = field(default_factory=list)
+
+
+def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> Matching:
+    """Assign roles to the ``headings``, which are found at ``place``.
+
+    Raises:
+        TraceError: a required or named column is missing, or two columns fit a role equally well.
+    """
+    named = dict(options.columns)
+    taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
+    usual = {index: _usual_role(name) for index, name in enumerate(headings) if index not in taken.values()}
+    matching = Matching(taken)
+    for role in (role for role in ROLES if role not in named):
+        ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
+        if options.plain and role in PLANNING:
+            matching.unsupported += ranks
+        elif ranks:
+            _choose(place, headings, role, ranks, options.plain, matching)
+    if missing := [role for role in REQUIRED if role not in matching.indices]:
+        raise TraceError(
+            f"{place}: the header must contain {', '.join(missing)}, got {listed(headings)}. Each row must "
+            f"be one operation. Rename the columns, or pass --columns {'=HEADING,'.join(missing)}=HEADING."
+        )
+    if matching.unsupported:
+        matching.notes.append(
+            f"This scenario ignores {listed([headings[index] for index in sorted(matching.unsupported)])}. "
+            f"For due dates, releases, weights, set-ups and quantities, {USE_ORDER_BOOK}."
+        )
+    return matching
+
+
+def role_of(heading: str, options: ReadOptions) -> str:
+    """Return the role that a heading may have, or an empty string."""
+    named = (role for role, name in options.columns if name and folded(name) == folded(heading))
+    return next(named, "") or _usual_role(heading)[0]
+
+
+def seconds_in(unit: str) -> float | None:
+    """Return the length of a unit of time such as "h" or "Minutes", or None for any other text."""
+    word = unit.casefold().rstrip(".")
+    return (unit_of_time(word, 0.0) or _OTHER_UNITS.get(word)) if word.isalpha() else None
+
+
+def unit_in(heading: str) -> float | None:
+    """Return the length in seconds of the unit that a heading states, if any."""
+    words = _words(heading)
+    index = _unit_index(words)
+    return None if index is None else seconds_in(words[index])
+
+
+def is_per_piece(heading: str) -> bool:
+    """Return whether a time's heading is like "Minutes per piece" or "Cycle time"."""
+    return not {"piece", "pc", "unit", "part", "item", "cycle"}.isdisjoint(_words(heading))
+
+
+def is_total(heading: str) -> bool:
+    """Return whether a time's heading is like "Total hours" or "Time per lot"."""
+    return not ({"total", "lot", "batch"}.isdisjoint(_words(heading)) or is_per_piece(heading))
+
+
+def is_plural(heading: str) -> bool:
+    """Return whether a machine's heading announces lists, as "Machines" does."""
+    return bool(re.search(f"^{_CHOICE}|(machine|resource|id|option)s$|list$", "".join(_words(heading))))
+
+
+def columns_flag(role: str, heading: str = "") -> str:
+    """Return the command-line option that gives a column a role, or that omits the role."""
+    return f"--columns {role}={shell.join([heading]) if heading else ''}"
+
+
+def listed(headings: Sequence[str]) -> str:
+    """Format headings for a message."""
+    return abridge(map(shown, headings), most=_MAX_LISTED)
+
+
+def _find(place: str, headings: Sequence[str], role: str, heading: str) -> int:
+    found = _spelled(heading, dict(enumerate(headings)))
+    if len(found) != 1:
+        raise TraceError(
+            f"{place}: {columns_flag(role, heading)} must name exactly one of {listed(headings)}."
+            + ("" if found else did_you_mean(heading, headings))
+        )
+    return found[0]
+
+
+def _spelled(name: str, headings: dict[int, str]) -> list[int]:
+    """Return the indices of the headings that equal ``name``, or else of those that do once folded."""
+    exact = [index for index, heading in headings.items() if heading == name]
+    return exact or [index for index, heading in headings.items() if folded(heading) == folded(name)]
+
+
+def _choose(
+    place: str, headings: Sequence[str], role: str, ranks: dict[int, int], plain: bool, matching: Matching
+) -> None:
+    """Add the best of a role's candidates to ``matching``. ``ranks`` maps their indices to their ranks."""
+    is_standard = set(REQUIRED) <= set(map(folded, headings))
+    best = [index for index, rank in ranks.items() if rank == min(ranks.values())]
+    chosen = best
+    if role != "unit" and (is_standard or role not in REQUIRED):  # beside "Job", "Order" may be the step
+        chosen = _spelled(role, {index: headings[index] for index in ranks}) or best
+    if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
+        is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
+        chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
+    if len(chosen) > 1:
+        raise TraceError(
+            f"{place}: the header must contain {role} exactly once, got "
+            f"{listed([headings[index] for index in chosen])}. Remove one, or choose one, as in "
+            f"{columns_flag(role, headings[chosen[0]])}."
+        )
+    if chosen:
+        matching.indices[role] = chosen[0]
+    if rivals := [headings[index] for index in best if index not in chosen]:
+        matching.notes.append(f"If {shown(rivals[0])} is the {role}, pass {columns_flag(role, rivals[0])}.")
+
+
+@lru_cache(2**12)
+def _usual_role(heading: str) -> tuple[str, int]:
+    """Return a heading's role, or an empty string, and the index of the pattern that it matches."""
+    words = _words(heading)
+    spellings: list[tuple[str, Sequence[str]]] = [("".join(words), ROLES)]
+    if (index := _unit_index(words)) is not None and len(words) > 1:
+        before = "".join(word for word in words[:index] if word != "in")
+        after = "".join(words[index + 1 :])
+        spellings += [(before + after, _TIMED), (f"{before}time{after}", _TIMED)]  # "Run hours" is a run time
+    for spelling, roles in spellings:
+        for role in roles:
+            for rank, pattern in enumerate(_USUAL[role]):
+                if re.fullmatch(pattern, spelling):
+                    return role, rank
+    return "", 0
+
+
+def _words(heading: str) -> list[str]:
+    """Split a heading into lower-case words. Numbers count too, since "Machine 2" is not "Machine"."""
+    text = re.sub(CAPITAL, " ", plain_heading(heading)).casefold()
+    text = re.sub(r"h+\]?:m+(in)?(:ss)?", "h", text)
+    return re.findall(r"[^\W_]+", re.sub(r"m+(in)?:s+(ec)?", "min", text))
+
+
+def _unit_index(words: Sequence[str]) -> int | None:
+    for index in reversed(range(len(words))):
+        is_minimum = words[index] == "min" and not {"time", "duration"}.isdisjoint(words[index:])
+        is_initial = index == 0 and len(words[0]) == 1  # as in the symbol d_j
+        if seconds_in(words[index]) and not (is_minimum or is_initial):
+            return index
+    return None

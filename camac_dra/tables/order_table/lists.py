@@ -1,0 +1,142 @@
+"""Expand lists of alternative machines, such as "M1|M2", into a row per machine.
+
+Shapes: J rows before the expansion, O after it.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Set
+from itertools import chain
+
+import numpy as np
+
+from camac_dra.tables.order_table.headings import is_plural
+from camac_dra.tables.order_table.options import USE_ORDER_BOOK
+from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.shop_limits import check_rows
+from camac_dra.utils.tabular.decimals import NUMBER
+
+_USUAL_SEPARATORS = ("|", ";", ",")
+_SEPARATORS = (*_USUAL_SEPARATORS, "\n", " or ", "/", " ")  # in order of precedence
+_BRACKETS = re.compile(r"\[[^\[\]]+\]|\{[^{}]+\}|\([^()]+\)")
+
+
+def expand_lists(table: OrderTable) -> np.ndarray:
+    """Give each listed machine a row of ``table``, and return each row's former index (O,).
+
+    Raises:
+        TraceError: a list of times does not fit its machines, or the scenario has no choice of machines.
+    """
+    cells = table.cells["machine"].tolist()
+    separators = _find_separators(table)
+    if not separators:
+        return np.arange(len(cells))
+    lists = {cell: _split(cell, separator) for cell, separator in separators.items()}
+    machines = [lists.get(cell, [cell]) for cell in cells]
+    counts = np.array([len(names) for names in machines])
+    if table.options.plain:
+        rule = f"must be a single machine in this scenario (for alternative machines, {USE_ORDER_BOOK})"
+        table.refuse(counts > 1, "machine", rule)
+        return np.arange(len(cells))
+    check_rows(table.path, counts.sum())
+    if (counts > 1).any():
+        table.warn(f"Cells such as {table.example('machine', counts > 1)} list alternative machines.")
+    columns = {"machine": list(chain.from_iterable(machines))}
+    for role in ("time", "setup"):
+        if role in table:
+            columns[role] = _expand_times(table, role, [separators.get(cell, "") for cell in cells], counts)
+    source = np.repeat(np.arange(len(cells)), counts)
+    table.replace_cells(table.cells.iloc[source].assign(**columns))
+    return source
+
+
+def _find_separators(table: OrderTable) -> dict[str, str]:
+    """Return the separator of each machine cell that is a list, and warn of a name that resembles one."""
+    machines = table.cells["machine"]
+    times = dict(zip(machines.tolist(), table.cells["time"].tolist(), strict=True))
+    candidates = {cell: next((sign for sign in _SEPARATORS if sign in cell), "|") for cell in times}
+    expects_lists = is_plural(table.headings["machine"])
+    known = set(times)
+    for _ in range(2):  # the machines of clear lists help to recognise the others
+        separators = {
+            cell: separator
+            for cell, separator in candidates.items()
+            if _is_list(cell, separator, times[cell], known, expects_lists, table.options.plain)
+        }
+        known.update(name for cell, separator in separators.items() for name in _split(cell, separator))
+    doubtful = machines.isin(
+        [cell for cell in times if cell not in separators and _resembles_list(cell, known)]
+    )
+    if doubtful.any():
+        remedy = USE_ORDER_BOOK if table.options.plain else "separate them with |"
+        name = table.example("machine", doubtful)
+        table.warn(
+            f"{name} is read as the name of one machine. For alternative machines, {remedy}.", doubtful
+        )
+    return separators
+
+
+def _is_list(cell: str, separator: str, time: str, known: Set[str], expects_lists: bool, plain: bool) -> bool:
+    """Return whether a cell is a list, rather than a name such as "Lathe, large" or "Cut/Weld"."""
+    names = _split(cell, separator)
+    if _BRACKETS.fullmatch(cell) and not plain:
+        return separator != " " or len(names) == 1 or _are_machines(names, known) or names[0].isdecimal()
+    if separator not in cell:
+        return False
+    if separator != " " and len(_split(time, separator)) == len(names) > 1 and not re.fullmatch(NUMBER, time):
+        return True
+    if separator not in _USUAL_SEPARATORS:
+        return not plain and _are_machines(names, known)
+    if expects_lists or _are_machines(names, known):
+        return True
+    return not plain and (
+        separator != "," or ", " not in cell or names[0].isdecimal() or not known.isdisjoint(names)
+    )
+
+
+def _are_machines(names: list[str], known: Set[str]) -> bool:
+    """Return whether all names occur elsewhere, or differ only in a last number or letter (M1, M2)."""
+    stems = {re.sub(r"\d{1,9}$|[ _-][A-Z]$", "", name) for name in names}
+    return len(names) > 1 and (known >= set(names) or (len(stems) == 1 and stems != {""}))
+
+
+def _resembles_list(cell: str, known: Set[str]) -> bool:
+    names = [name.strip() for name in re.split(r"[+&>→]|->| and ", cell)]
+    return (
+        bool(re.search(r"[|;,/\n]| or ", cell))
+        or _are_machines(names, known)
+        or _are_machines(cell.split(), known)
+    )
+
+
+def _split(cell: str, separator: str) -> list[str]:
+    if _BRACKETS.fullmatch(cell):
+        entries = [entry.strip().strip("'\"") for entry in cell[1:-1].split(separator)]
+    else:
+        entries = [entry.strip() for entry in cell.split(separator)]
+    return [entry for entry in entries if entry] or [""]
+
+
+def _expand_times(table: OrderTable, role: str, separators: list[str], counts: np.ndarray) -> list[str]:
+    """Return a cell (O,) for each machine, given each row's separator (J,) and number of machines (J,)."""
+    cells = table.cells[role]
+    has_comma = (cells.str.fullmatch(NUMBER) & cells.str.contains(",")).to_numpy()
+    is_split = has_comma & (np.array(separators) == ",")
+    if table.separator != "," or (has_comma & ~is_split).any():
+        table.refuse(is_split, role, "could be one number or a list (separate the machines with |)")
+    times = [
+        _split(cell, separator) if separator and not (separator == " " and cell[-1:].isalpha()) else [cell]
+        for cell, separator in zip(cells.tolist(), separators, strict=True)
+    ]
+    lengths = np.array([len(entries) for entries in times])
+    table.refuse((lengths > 1) & (lengths != counts), role, "must be one value, or one for each machine")
+    if (lengths > 1).any():
+        table.warn(f"Cells such as {table.example(role, lengths > 1)} give each machine's {role}.")
+    if (is_number := has_comma & ~is_split & (counts == 2)).any():
+        table.warn(f"{table.example(role, is_number)} is read as one {role} for both machines.", is_number)
+    return [
+        entry
+        for entries, repeats in zip(times, (counts // lengths).tolist(), strict=True)
+        for entry in entries * repeats
+    ]

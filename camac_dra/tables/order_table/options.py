@@ -1,0 +1,21 @@
+"""The options of the reader of order tables."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+USE_ORDER_BOOK = (
+    "use `evaluate --checkpoint builtin:order_book --data FILE` or `--config own_shop --data FILE`"
+)
+
+
+@dataclass(frozen=True)
+class ReadOptions:
+    """The user's description of a file, and the kind of shop that the scenario can schedule."""
+
+    columns: tuple[tuple[str, str], ...] = ()  # roles and their headings; an empty heading omits the role
+    sheet: str | None = None
+    time_unit: str | None = None  # of the result, and of numbers that have no unit of their own
+    now: str | None = None  # the date of time 0
+    plain: bool = False  # whether to read only routes and times, and to refuse a choice of machines
+    limited: bool = True  # if false, there are no size limits, and an invalid best_known is ignored

@@ -1,0 +1,135 @@
+"""Work out the routes of an order table from its steps.
+
+Shapes: O rows, with one machine each. A row's rank sorts it on its route, and is equal for alternatives.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.texts import floats
+from camac_dra.tables.order_table.headings import columns_flag
+from camac_dra.tables.order_table.options import USE_ORDER_BOOK
+from camac_dra.tables.order_table.table import OrderTable
+
+_OMIT = f"to run every row in turn, remove the column or pass {columns_flag('step')}"
+
+
+def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict[str, np.ndarray]:
+    """Return the columns ``rank`` (O,) and, if the shop has steps, their names as ``step`` (O,).
+
+    ``order`` (O,) identifies each row's order, and ``source`` (O,) its row before lists were expanded.
+    """
+    machine = table.cells["machine"].to_numpy()
+    table.refuse(_repeats(source, machine), "machine", "must be listed only once")
+    if table.options.plain:
+        return {"rank": _plain_ranks(table, order, source) if "step" in table else source}
+    if "step" in table:
+        rank, step = _ranks_and_names(table, order, source)
+    elif _repeats(source).any():
+        rank = pd.Series(source).groupby(order).rank(method="dense").to_numpy(int)
+        step = rank.astype(str)
+    else:
+        table.warn("There are no steps, so each order's rows are its route, from top to bottom.")
+        return {"rank": source}
+    if _repeats(order).any() and np.array_equal(_repeats(order), _repeats(order, rank)):
+        table.warn(
+            "Each order runs on only one of its machines. A route needs a row and a step per operation."
+        )
+    return {"rank": rank, "step": step}
+
+
+def _ranks_and_names(
+    table: OrderTable, order: np.ndarray, source: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    steps = table.cells["step"]
+    table.refuse(steps == "", "step", f"must not be empty ({_OMIT})")
+    if (rank := _step_numbers(steps, order)) is None:
+        if (is_number := np.isfinite(floats(steps))).any():
+            table.refuse(~is_number, "step", f"must be a number, as in other rows ({_OMIT})")
+        table.warn(
+            "The steps are names, so each order's rows are its route, from top to bottom. Consecutive rows "
+            f"of one step on different machines are alternatives ({_OMIT})."
+        )
+        return _named_steps(table, order, source)
+    for rule, wrong in _numbering_faults(table, order, rank).items():
+        table.refuse(wrong, "step", f"must not {rule} ({_OMIT})")
+    _note_numbers(table, order, rank)
+    if (_repeats(order, rank) & ~_repeats(source)).any():
+        table.warn("Rows of one step are alternative machines.")
+    return rank, steps.to_numpy()
+
+
+def _plain_ranks(table: OrderTable, order: np.ndarray, source: np.ndarray) -> np.ndarray:
+    """Return the ranks (O,) in a shop without alternatives, which can do without a faulty step column."""
+    steps = table.cells["step"]
+    fallback = "so each order's rows are its route, from top to bottom"
+    if (rank := _step_numbers(steps, order)) is None:
+        if (repeated := _repeats(_named_steps(table, order, source)[0]) & (steps != "")).any():
+            step = table.example("step", repeated)
+            table.warn(f"{step} runs again on another machine. For alternatives, {USE_ORDER_BOOK}.", repeated)
+        table.ignore("step", f"it does not number every row, {fallback}")
+        return source
+    for rule, wrong in _numbering_faults(table, order, rank).items():
+        if wrong.any():
+            table.ignore("step", f"steps {rule} (line {steps.index[wrong.argmax()]}), {fallback}")
+            return source
+    rule = f"must not repeat within an order (for alternative machines, {USE_ORDER_BOOK}; {_OMIT})"
+    table.refuse(_repeats(order, rank), "step", rule)
+    _note_numbers(table, order, rank)
+    return rank
+
+
+def _step_numbers(steps: pd.Series, order: np.ndarray) -> np.ndarray | None:
+    """Return the ranks (O,) of steps such as 10, "Op10" or "J1-2", or None if the steps are names."""
+    if np.isfinite(numbers := floats(steps)).all():
+        return numbers
+    prefixes = steps.str.replace(r"(?s)\d.*|[\s._#-]", "", regex=True).str.lower().to_numpy()
+    if not steps.str.contains(r"\d").all() or (_repeats(order) & ~_repeats(order, prefixes)).any():
+        return None
+    keys = [" ".join(digits.zfill(20) for digits in re.findall(r"\d+", step)) for step in steps.tolist()]
+    return pd.factorize(pd.Series(keys), sort=True)[0]
+
+
+def _numbering_faults(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> dict[str, np.ndarray]:
+    """Return the rows (O,) that share a step's number, but cannot be taken for alternatives, by cause."""
+    steps, machines = (table.cells[role].to_numpy() for role in ("step", "machine"))
+    return {
+        "repeat a number in another spelling": _repeats(order, rank) & ~_repeats(order, steps),
+        "repeat with the same order and machine": _repeats(order, rank, machines),
+    }
+
+
+def _note_numbers(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> None:
+    if (pd.Series(rank).groupby(order).diff() < 0).any():
+        table.warn(f"Routes follow the steps' numbers, which differ from the sequence of the rows ({_OMIT}).")
+    else:
+        table.warn("Routes follow the steps' numbers.")
+
+
+def _named_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the ranks (O,) and names (O,) of steps in the rows' sequence. A second "Wash" is "Wash (2)"."""
+    rows: dict[tuple[int, int, str], set[str]] = defaultdict(set)
+    keys = zip(order.tolist(), source.tolist(), table.names("step", optional=True), strict=True)
+    for key, machine in zip(keys, table.cells["machine"].tolist(), strict=True):
+        rows[key].add(machine)
+    ranks, names = np.zeros(len(rows), int), np.zeros(len(rows), object)
+    visits = Counter[tuple[int, str]]()
+    current, used, rank = None, set[str](), 0
+    for (owner, row, step), machines in sorted(rows.items()):
+        if (owner, step) != current or used & machines:
+            current, used, rank = (owner, step), set(), row
+            visits[current] += 1
+        used |= machines
+        ranks[row] = rank
+        names[row] = step if visits[owner, step] == 1 else f"{step} ({visits[owner, step]})"
+    return ranks[source], names[source]
+
+
+def _repeats(*columns: np.ndarray) -> np.ndarray:
+    """Return a mask (O,) of the rows that equal an earlier row in all ``columns``."""
+    return pd.DataFrame(dict(enumerate(columns))).duplicated().to_numpy()
