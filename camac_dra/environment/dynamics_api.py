@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.score_metric import EFFICIENCY, REWARD, ScoreMetric
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked, warn_once
@@ -118,6 +119,15 @@ class Dynamics(ABC):
         builtin = getattr(problem.dynamics, problem.dynamics.family, None)  # a section of its own
         options = problem.dynamics.training_options
         return builtin or checked(cls.Settings, options, "environment.dynamics.options")
+
+    @classmethod
+    def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
+        """Return the metric that decides the best checkpoint, the rival, the verdict and benchmarks.
+
+        It may be one of the `figures`. The default is the objective, or the reward if that differs from it.
+        """
+        rewards_efficiency = problem.reward_function == "efficiency" and problem.reward_fn is None
+        return EFFICIENCY if rewards_efficiency else REWARD
 
     @classmethod
     def data_sizes(cls, problem: EnvironmentConfig) -> dict[str, Any]:

@@ -31,7 +31,7 @@ from scipy import stats
 from third_party import HEADINGS, HERE, Result, Task, table_row
 
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.training.evaluation.score_metric import ScoreMetric
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.third_party.foreign import load_baselines, run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.starting_weights import with_starting_weights

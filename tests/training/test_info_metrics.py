@@ -14,10 +14,10 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
-from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy

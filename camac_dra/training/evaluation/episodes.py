@@ -19,6 +19,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
+from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
@@ -26,7 +27,7 @@ from camac_dra.environment.vector_environment import UnobservedEnvironment, Vect
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
-from camac_dra.utils.errors import OracleError, OutOfTimeError
+from camac_dra.utils.errors import ConfigurationError, OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -62,6 +63,7 @@ class Method:
     told: str | None = None  # extra information, beyond all queues, that the agents do not get
     figures: tuple[str, ...] = ()  # names of the scenario's own metrics, see `Dynamics.figures`
     description: str = ""  # one-line summary, for a heuristic
+    score_metric: ScoreMetric = EFFICIENCY  # see `Dynamics.score_metric`
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,6 +78,16 @@ class EvaluationResult(Method):
     def efficiency(self) -> np.ndarray:
         """The value of the team's objective in each of the E episodes, without discounting."""
         return self.episodes["efficiency"]
+
+    @property
+    def scores(self) -> np.ndarray:
+        """The score (E,) of each episode; higher is better."""
+        return self.score_metric.factor * self.episodes[self.score_metric.key]
+
+    @property
+    def score(self) -> float:
+        """The mean score."""
+        return self.score_metric.factor * float(self.episodes[self.score_metric.key].mean())
 
     def means(self) -> dict[str, float]:
         """Return the mean of every metric over the episodes.
@@ -112,11 +124,21 @@ class Row(Method):
     measures: dict[str, float]
     share_of_oracle: float | None  # sum of the efficiencies over the sum of the optima
     interval: Interval | None  # interquartile mean of the episodes' shares and its bootstrap interval
-    scores: tuple[float, ...]  # the efficiency of each distinct episode, averaged over the runs
+    scores: tuple[float, ...]  # the score of each distinct episode, averaged over the runs
+
+    @property
+    def result(self) -> float:
+        """The mean of the deciding metric."""
+        return self.measures[self.score_metric.key]
+
+    @property
+    def score(self) -> float:
+        """The mean score; higher is better."""
+        return self.score_metric.factor * self.result
 
     def to_dict(self) -> dict[str, Any]:
         """Return the row as plain values."""
-        plain = {name: value for name, value in vars(self).items() if name != "scores"}
+        plain = {name: value for name, value in vars(self).items() if name not in ("scores", "score_metric")}
         interval = None if self.interval is None else vars(self.interval)
         return {**plain, "measures": dict(self.measures), "interval": interval}
 
@@ -182,8 +204,20 @@ def evaluate(
         told=getattr(policy, "told", None),
         figures=tuple(env.dynamics.figures(env.state.world)),
         description=getattr(policy, "description", ""),
+        score_metric=_checked_score_metric(section, measures),
         **_communication_stats(policy, env),
     )
+
+
+def _checked_score_metric(problem: EnvironmentConfig, metrics: Mapping[str, np.ndarray]) -> ScoreMetric:
+    scenario = dynamics_class(problem)
+    metric = scenario.score_metric(problem)
+    if not isinstance(metric, ScoreMetric) or metric.key not in metrics:
+        raise ConfigurationError(
+            f"{scenario.__name__}.score_metric: must return a ScoreMetric for one of {', '.join(metrics)}, "
+            f"got {metric!r}"
+        )
+    return metric
 
 
 def batch_seed(seed: int, index: int) -> int:
@@ -259,12 +293,12 @@ def selection_seed(config: Config) -> int:
 
 
 def best_simple_rule(rules: Sequence[Row]) -> Row:
-    """Return the row with the highest efficiency among the simple rules, or among all if none is simple.
+    """Return the row with the highest score among the simple rules, or among all if none is simple.
 
     A rule is simple if it needs neither a central planner nor information that the agents lack.
     """
     simple = [row for row in rules if row.decides != "centrally" and row.told is None]
-    return max(simple or rules, key=lambda row: row.measures["efficiency"])
+    return max(simple or rules, key=lambda row: row.score)
 
 
 def merge_replays(values: np.ndarray, instances: Sequence[int]) -> np.ndarray:
@@ -290,7 +324,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference, instances:
     means = [run.means() for run in runs]
     measures = {name: float(np.mean([run_means[name] for run_means in means])) for name in means[0]}
     efficiency = np.stack([run.efficiency for run in runs])  # (M, E)
-    samples = merge_replays(efficiency, instances)
+    scores = merge_replays(np.stack([run.scores for run in runs]), instances)
     optimum = reference.optimum
     share = interval = None
     if optimum is not None:
@@ -299,7 +333,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference, instances:
         optimum = merge_replays(optimum, instances)
         included = optimum > _MIN_OPTIMUM * np.abs(optimum).mean()
         if included.any():
-            shares = samples[:, included] / optimum[included]  # (M, E)
+            shares = merge_replays(efficiency, instances)[:, included] / optimum[included]  # (M, E)
             if shares.size > 1:  # a single sample gives no estimate of the error
                 rng = np.random.default_rng(_BOOTSTRAP_SEED)
                 interval = stratified_bootstrap_interval(shares if len(runs) > 1 else shares[0], rng)
@@ -309,7 +343,7 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference, instances:
         measures=measures,
         share_of_oracle=share,
         interval=interval,
-        scores=tuple(samples.mean(axis=0).tolist()),
+        scores=tuple(scores.mean(axis=0).tolist()),
     )
 
 

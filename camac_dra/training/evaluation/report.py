@@ -8,8 +8,8 @@ from dataclasses import replace
 import numpy as np
 
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.score_metric import ScoreMetric
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.reporting.page import Curves, Line, Page, PageSection
 from camac_dra.utils.schema import Config

@@ -39,7 +39,7 @@ class Verdict:
     outcome: Outcome
     lead: float  # in ``unit``; negative if the rival is ahead
     interval: tuple[float, float] | None  # confidence interval of the lead; None with a single sample
-    unit: str  # "points" of the optimum, or "per episode" if there is no optimum
+    unit: str  # "points" of the optimum, "per episode" without an optimum, or "in" and a metric's key
     sample: str  # "week", "day", "period" or "episode"
     num_samples: int
     left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover

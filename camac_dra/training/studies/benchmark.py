@@ -26,9 +26,9 @@ from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
 from camac_dra.environment.dynamics_api import make_room_for_data
+from camac_dra.environment.score_metric import METRIC_SCORE, ScoreMetric
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.score_metric import METRIC_SCORE
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
@@ -103,7 +103,7 @@ class Run:
     def result(self) -> dict[str, Any] | None:
         """Return the run's result, or None if it has not finished."""
         path = self.path / RESULT
-        return FileHandler.load(path) if path.exists() else None
+        return _scored_result(FileHandler.load(path), self.config) if path.exists() else None
 
 
 def grid(
@@ -299,7 +299,7 @@ def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
     summary = task_for(config).baselines()
-    tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
+    tune.report({row["name"]: earned(row["measures"]) for row in _scored_result(summary, config)["rows"]})
     return summary
 
 
@@ -324,10 +324,26 @@ def _train(config: Config) -> dict[str, Any]:
     }
 
 
+def _scored_result(result: dict[str, Any], config: Config) -> dict[str, Any]:
+    """Return a run's result as the scenario's deciding metric ranks it. Only the objective has an optimum."""
+    metric = task_for(config.held_out(), probe=False).scenario_metric()
+    if metric is None:
+        return result
+    if "rows" not in result:
+        return {**result, "measures": scored(result["measures"], metric)}
+    rows = [{**row, "measures": scored(row["measures"], metric)} for row in result["rows"]]
+    return {**result, "rows": rows, "optimum": None}
+
+
+def scored(metrics: dict[str, float], metric: ScoreMetric | None) -> dict[str, float]:
+    """Return ``metrics`` with the score of the `Task.scenario_metric`, if any, for `earned` to read."""
+    return metrics if metric is None else {**metrics, METRIC_SCORE: metric.factor * metrics[metric.key]}
+
+
 def earned(measures: Mapping[str, float]) -> float:
     """Return the metric by which benchmark runs are compared.
 
-    On the allocation problem, the metric is ``efficiency``. In a third-party environment, the metric is
+    On the allocation problem, it is the `Dynamics.score_metric`. In a third-party environment, it is
     ``return_per_agent`` or, in a competitive game, the mean return against random play, unless
     ``environment.score_metric`` names another. More is always better.
     """

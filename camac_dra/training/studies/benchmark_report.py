@@ -32,7 +32,7 @@ from rich.table import Table as ScreenTable
 
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.persistence.run_directory import METRICS, REPORT
-from camac_dra.training.studies.benchmark import RULES, Run, earned
+from camac_dra.training.studies.benchmark import RULES, Run, earned, scored
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler
 from camac_dra.utils.reporting.page import (
@@ -318,9 +318,15 @@ def _data_caveats(run: Run) -> list[str]:
 
 def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
     """Yield the evaluations that a run recorded during training."""
+    metric = task_for(run.config.for_validation(), probe=False).scenario_metric()
     for evaluation in json.loads((run.path / METRICS).read_text(encoding="utf-8"))["evaluations"]:
         del evaluation["score"]  # in a benchmark, "score" is the normalised result
-        yield {"scenario": run.scenario, "algorithm": run.algorithm, "seed": run.seed, **evaluation}
+        yield {
+            "scenario": run.scenario,
+            "algorithm": run.algorithm,
+            "seed": run.seed,
+            **scored(evaluation, metric),
+        }
 
 
 # From rows to statistics

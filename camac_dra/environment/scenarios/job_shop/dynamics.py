@@ -28,6 +28,7 @@ from camac_dra.environment.scenarios.job_shop.instances import (
 )
 from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
+from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.algorithms import AUCTION_RULES
@@ -48,6 +49,11 @@ class JobShop(Dynamics):
         "Next, schedule your own orders (a table of order,machine,time)",
         "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
     )
+
+    @classmethod
+    def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
+        """Rank policies by their makespans' gap."""
+        return GAP
 
     @classmethod
     def data_sizes(cls, problem: EnvironmentConfig) -> dict[str, Any]:

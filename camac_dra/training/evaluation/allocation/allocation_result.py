@@ -14,6 +14,7 @@ import numpy as np
 
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.allocation.savings import AGENTS, Savings
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
@@ -79,9 +80,15 @@ class Comparison(ComparisonResult):
         return best_simple_rule(rules) if rules else None
 
     @property
+    def score_metric(self) -> ScoreMetric | None:
+        """The metric that decides in place of the objective, if any. The optimum says nothing about it."""
+        metric = next(iter(self.rows.values())).score_metric
+        return None if metric == EFFICIENCY else metric
+
+    @property
     def has_shares(self) -> bool:
         """Whether results are shown as shares of the optimum, which must be known and positive for that."""
-        return next(iter(self.rows.values())).share_of_oracle is not None
+        return _shown_share(next(iter(self.rows.values()))) is not None
 
     @cached_property
     def verdict(self) -> Verdict | None:
@@ -117,9 +124,17 @@ class Comparison(ComparisonResult):
         """The verdict against the starting weights, or None if there is no such row."""
         return self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
 
+    def _leads(self, rival: Row) -> np.ndarray:
+        """Return the evaluated policy's lead in each distinct episode, in the deciding metric's unit."""
+        first = next(iter(self.rows.values()))
+        return np.subtract(first.scores, rival.scores) / first.score_metric.scale
+
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         first = next(iter(self.rows.values()))
-        leads = np.subtract(first.scores, rival.scores)
+        leads = self._leads(rival)
+        if metric := self.score_metric:
+            verdict = Verdict.of(first.name, rival.name, leads, left_out=left_out, run=run)
+            return replace(verdict, unit=f"in {metric.key}")
         optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
         return Verdict.of(first.name, rival.name, leads, optimum=optimum, left_out=left_out, run=run)
 
@@ -148,6 +163,8 @@ class Comparison(ComparisonResult):
             "optimum_unknown_because": self.reference.unknown_because,
             "left_out": self.left_out,
             "action_mode": self.action_mode,
+            "score_metric": self.score_metric and self.score_metric.key,
+            "score_mode": self.score_metric and self.score_metric.mode,
             "verdict": None if self.verdict is None else self.verdict.to_dict(),
             "rows": [row.to_dict() for row in self.rows.values()],
         }
@@ -165,16 +182,13 @@ class Comparison(ComparisonResult):
         By default, the last columns show general queue metrics, such as the shares of work served and lost.
         If the scenario defines its own metrics, those are shown instead.
         """
-        scenario_metrics = next(iter(self.rows.values())).figures
-        result_heading = "of optimum [95 %]" if self.has_shares else "earned"
-        headings = ["policy", "decides", result_heading]
-        headings += [name.replace("_", " ") for name in scenario_metrics] or [
-            "served",
-            "lost",
-            "left",
-            "waits",
-            "fair",
-        ]
+        first = next(iter(self.rows.values()))
+        objective = "of optimum [95 %]" if self.has_shares else "earned"
+        headings = ["policy", "decides", self.score_metric.label if self.score_metric else objective]
+        if first.figures:
+            headings += [name.replace("_", " ") for name in _other_figures(first)]
+        else:
+            headings += ["served", "lost", "left", "waits", "fair"]
         return headings, [_format_row(row) for row in self.rows.values()]
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
@@ -212,21 +226,47 @@ class Comparison(ComparisonResult):
 # Tables
 
 
+def _shown_share(row: Row) -> float | None:
+    """Return a policy's share of the optimum, if that is known and the objective decides."""
+    return row.share_of_oracle if row.score_metric == EFFICIENCY else None
+
+
+def _shown_result(row: Row) -> float:
+    share = _shown_share(row)
+    return row.result if share is None else share
+
+
 def format_result(row: Row) -> str:
-    """Format a policy's share of the optimum or, if that is unknown, its efficiency."""
-    share = row.share_of_oracle
-    return f"{row.measures['efficiency']:.4g}" if share is None else f"{100 * share:.1f} %"
+    """Format a policy's share of the optimum or, without one, its deciding metric."""
+    share = _shown_share(row)
+    return f"{row.result:.4g}" if share is None else f"{100 * share:.1f} %"
+
+
+def _describe_result(row: Row) -> str:
+    """Return a phrase such as ``93.0 %``, ``12.5 per episode`` or ``a mean profit of 12.5``."""
+    if row.score_metric != EFFICIENCY:
+        return f"a mean {row.score_metric.label} of {format_result(row)}"
+    return format_result(row) + " per episode" * (row.share_of_oracle is None)
+
+
+def describe_ranking(metric: ScoreMetric) -> str:
+    """Return a sentence that names the deciding metric and its direction."""
+    return f"Policies are ranked by {metric.label}; {metric.direction}."
+
+
+def _other_figures(row: Row) -> list[str]:
+    return [name for name in row.figures if name != row.score_metric.key]
 
 
 def _format_row(row: Row) -> list[str]:
     measures = row.measures
     result = format_result(row)
-    if row.share_of_oracle is not None and row.interval is not None:
+    if _shown_share(row) is not None and row.interval is not None:
         result += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
     label = row.name if row.runs == 1 else f"{row.name} ({row.runs} runs)"
     first = [label, _DECISION_LABELS.get(row.decides, row.decides), result]
     if row.figures:
-        return first + [f"{measures[name]:.4g}" for name in row.figures]
+        return first + [f"{measures[name]:.4g}" for name in _other_figures(row)]
     return [*first, *_format_shares(measures), f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
 
 
@@ -257,8 +297,9 @@ def notes(comparison: Comparison) -> str:
     The footnotes define the columns, and give the optimum's value or the reason why it is unknown. They end
     with the `remarks` on how the policies were evaluated.
     """
-    lines = [describe_optimum(comparison.reference)]
-    definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
+    metric = comparison.score_metric
+    lines = [describe_ranking(metric) if metric else describe_optimum(comparison.reference)]
+    definitions = [_OPTIMUM_NOTE] if metric is None and comparison.reference.optimum is not None else []
     if comparison.has_shares and any(row.interval is not None for row in comparison.rows.values()):
         definitions.append(_INTERVAL_NOTE)
     if not next(iter(comparison.rows.values())).figures:
@@ -301,8 +342,7 @@ def answer(comparison: Comparison) -> str:
     """Return the evaluated policy's result, its rival's result and the verdict."""
     row = next(iter(comparison.rows.values()))
     subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
-    scale = "per episode" if row.share_of_oracle is None else "of the best possible result"
-    result = f"{subject} {format_result(row)} {scale}"
+    result = f"{subject} {_describe_result(row)}" + " of the best possible result" * comparison.has_shares
     if comparison.verdict is None:
         return f"{result}."
     rival = comparison.rows[comparison.verdict.baseline]
@@ -317,7 +357,7 @@ def advice(comparison: Comparison) -> list[str]:
     if verdict is None or verdict.outcome == "win" or verdict.beaten or not is_trained(row):
         return []
     baseline = comparison.rows[verdict.rival]
-    if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - NEGLIGIBLE_SHARE:
+    if (share := _shown_share(baseline)) is not None and share > 1.0 - NEGLIGIBLE_SHARE:
         finding = f"There is nothing to learn here: {baseline.name} does as well as perfect foresight."
         return [finding, _explain_optimal_rule(baseline)] if comparison.has_plain_queues else [finding]
     if verdict.outcome == "tie" and not verdict.is_inconclusive and (control := comparison.untrained_verdict):
@@ -378,7 +418,7 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
     """Return the headline sentences on the evaluated policy and its rival, the winner first."""
     verdict = comparison.verdict
     subject = "Trained agents reach" if is_trained(row) else f"{row.name} reaches"
-    result = f"{subject} {format_result(row)}{' per episode' if row.share_of_oracle is None else ''}."
+    result = f"{subject} {_describe_result(row)}."
     if verdict is None:
         return [result]
     if verdict.beaten:
@@ -407,18 +447,21 @@ def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
         yield f"{100 * share:.0f} %", caption
 
 
+def _describe_scale(comparison: Comparison) -> str:
+    if comparison.score_metric:
+        return describe_ranking(comparison.score_metric)
+    if unknown := comparison.reference.unknown_because:
+        return f"The optimum is not known: {unknown}"
+    return _CHART_NOTE if comparison.has_shares else describe_optimum(comparison.reference)
+
+
 def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
     """Return the section that ranks all policies, best first."""
     headings, cells = comparison.cells()
-    rows = sorted(
-        zip(comparison.rows.values(), cells, strict=True), key=lambda pair: -pair[0].measures["efficiency"]
-    )
-    unknown = comparison.reference.unknown_because
-    scale = _CHART_NOTE if comparison.has_shares else describe_optimum(comparison.reference)
-    text = [f"The optimum is not known: {unknown}" if unknown else scale]
+    rows = sorted(zip(comparison.rows.values(), cells, strict=True), key=lambda pair: -pair[0].score)
     return PageSection(
         ranking_heading(comparison.verdict),
-        [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
+        [_describe_scale(comparison), *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
         table=PageTable(
             "Results by policy",
             ["policy", headings[2].replace("of optimum", "reached"), *headings[3:]],
@@ -427,7 +470,7 @@ def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:
             {row.name: row.description or "the learned policy" for row, _ in rows},
             [
                 make_dot_entry(
-                    row.measures["efficiency"] if row.share_of_oracle is None else row.share_of_oracle,
+                    _shown_result(row),
                     (row.interval.low, row.interval.high) if row.interval and comparison.has_shares else (),
                     is_main_series=row is evaluated,
                 )

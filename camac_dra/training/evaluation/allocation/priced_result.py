@@ -37,6 +37,10 @@ class PricedComparison(Comparison):
 
     savings: Savings = field()  # without the inherited default
 
+    @property
+    def score_metric(self) -> None:
+        """None, since the savings decide."""
+
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
 

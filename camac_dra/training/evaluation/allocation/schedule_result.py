@@ -3,18 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
-import numpy as np
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.allocation.allocation_result import Comparison, is_trained, remarks
+from camac_dra.environment.score_metric import GAP
+from camac_dra.training.evaluation.allocation.allocation_result import (
+    Comparison,
+    describe_ranking,
+    is_trained,
+    remarks,
+)
 from camac_dra.training.evaluation.allocation.savings import AGENTS
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart
-from camac_dra.training.evaluation.episodes import Row, merge_replays
+from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
@@ -46,7 +51,7 @@ class ScheduleComparison(Comparison):
 
     @property
     def simple_rule(self) -> Row | None:
-        """The dispatching rule with the smallest gap; without a rule, the best planner."""
+        """The dispatching rule with the best score; without a rule, the best planner."""
         return self._best_baseline(central=False) or self._best_baseline(central=True)
 
     @cached_property
@@ -66,20 +71,28 @@ class ScheduleComparison(Comparison):
     def _subject(self) -> Row:
         return next(iter(self.rows.values()))
 
+    @property
+    def _gap_decides(self) -> bool:
+        return self._subject.score_metric.key == GAP.key
+
     def _best_baseline(self, *, central: bool) -> Row | None:
         _, *others = self.rows.values()
         rows = [row for row in others if row.name not in AGENTS and (row.decides == "centrally") == central]
-        return min(rows, key=_gap, default=None)
+        return max(rows, key=lambda row: row.score, default=None)
 
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
-        pairs = zip(self.schedules[rival.name], self.schedules[self._subject.name], strict=True)
-        leads = np.array([theirs.gap - ours.gap for theirs, ours in pairs])
-        leads = merge_replays(leads, self.audit.instances)
+        if not self._gap_decides:
+            return replace(super()._against(rival, left_out), sample="shop")
+        leads = self._leads(rival)
         return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0, left_out=left_out)
 
     def evaluation(self) -> dict[str, Any]:
-        """Add the gap to the ``evaluation`` section of ``metrics.json``."""
-        return super().evaluation() | {"gap": _gap(self._subject), "gap_reference": self.gap_reference}
+        """Add the gap and the deciding metric to the ``evaluation`` section of ``metrics.json``."""
+        return super().evaluation() | {
+            "gap": _gap(self._subject),
+            "gap_reference": self.gap_reference,
+            self._subject.score_metric.key: self._subject.result,
+        }
 
     def to_dict(self) -> dict[str, Any]:
         """Add the planner's verdict and every shop's makespans."""
@@ -99,16 +112,17 @@ class ScheduleComparison(Comparison):
         }
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return the headings and the rows, from the largest gap to the smallest."""
-        rows = sorted(self.rows.values(), key=_gap, reverse=True)
-        makespan = "makespan" if self.num_episodes == 1 else "mean makespan"
-        return (
-            ["policy", "kind", makespan, _REFERENCES[self.gap_reference][0]],
-            [
-                [row.name, _kind(row), _format_time(row.measures["makespan"]), _format_gap(row)]
-                for row in rows
-            ],
-        )
+        """Return the headings and the rows, from the worst to the best."""
+        rows = sorted(self.rows.values(), key=lambda row: row.score)
+        mean = "mean " * (self.num_episodes > 1)
+        results = [_format_result(row) for row in rows]
+        makespans = {f"{mean}makespan": [_format_time(row.measures["makespan"]) for row in rows]}
+        columns = {"policy": [row.name for row in rows], "kind": [_kind(row) for row in rows]}
+        if self._gap_decides:
+            columns |= {**makespans, _REFERENCES[self.gap_reference][0]: results}
+        else:
+            columns |= {mean + self._subject.score_metric.label: results, **makespans}
+        return list(columns), [list(cells) for cells in zip(*columns.values(), strict=True)]
 
     def caption(self) -> str:
         """Return the verdicts and their caveats."""
@@ -135,7 +149,7 @@ class ScheduleComparison(Comparison):
             [self._answer()],
             " ".join(verdict.text() for verdict in self.verdicts),
             [*self._caveats(), *[SINGLE_RUN_NOTE] * is_trained(self._subject)],
-            [(_format_gap(row), f"{row.name} ({_kind(row)})") for row in rows],
+            [(_format_result(row), f"{row.name} ({_kind(row)})") for row in rows],
             [self._ranking(), PageSection(heading, gantt=self.chart())],
         )
         return Page([finding])
@@ -150,11 +164,14 @@ class ScheduleComparison(Comparison):
             cells,
             self._subject.name,
             descriptions | {"random": "random bids"},
-            [make_dot_entry(_gap(row), is_main_series=row is self._subject) for row in rows],
+            [make_dot_entry(row.result, is_main_series=row is self._subject) for row in rows],
         )
-        meaning = "The makespan is the time at which the last order is done. A smaller gap is better."
-        best = ", ".join(row.name for row in rows if _gap(row) == _gap(rows[-1]))
-        return PageSection(f"The smallest gap is {_format_gap(rows[-1])}, by {best}", [meaning], table=table)
+        metric = self._subject.score_metric
+        meaning = f"The makespan is the time at which the last order is done. {describe_ranking(metric)}"
+        best = ", ".join(row.name for row in rows if row.score == rows[-1].score)
+        extreme = "smallest" if metric.mode == "min" else "largest"
+        heading = f"The {extreme} {metric.label} is {_format_result(rows[-1])}, by {best}"
+        return PageSection(heading, [meaning], table=table)
 
     def _title(self) -> str:
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
@@ -164,6 +181,9 @@ class ScheduleComparison(Comparison):
 
     def _answer(self) -> str:
         subject = "The trained agents end" if is_trained(self._subject) else f"{self._subject.name} ends"
+        if not self._gap_decides:
+            metric = "mean " * (self.num_episodes > 1) + self._subject.score_metric.label
+            return f"{subject} with a {metric} of {_format_result(self._subject)}."
         gap = _gap(self._subject)
         side = "below" if round(gap, 4) < 0.0 else "above"
         reference = _REFERENCES[self.gap_reference][1] + " for the planned times" * bool(self.sigma)
@@ -171,7 +191,8 @@ class ScheduleComparison(Comparison):
 
     def _caveats(self) -> Iterator[str]:
         yield from self.data_caveats()
-        if self.gap_reference != "best_known" and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
+        uses_bound = self._gap_decides and self.gap_reference != "best_known"
+        if uses_bound and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
         if self.sigma:
             yield f"Times are random (sigma {self.sigma:g}, seed {self.seed}); --seed draws others."
@@ -186,8 +207,8 @@ def _kind(row: Row) -> str:
     return "agents" if row.name in AGENTS else "central search" if row.decides == "centrally" else "rule"
 
 
-def _format_gap(row: Row) -> str:
-    return f"{100.0 * _gap(row):z.1f} %"
+def _format_result(row: Row) -> str:
+    return f"{100.0 * row.result:z.1f} %" if row.score_metric.key == GAP.key else _format_time(row.result)
 
 
 def _format_time(time: float) -> str:

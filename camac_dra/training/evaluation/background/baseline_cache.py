@@ -21,6 +21,7 @@ import numpy as np
 
 import camac_dra
 from camac_dra.environment.dynamics.queues import CostUnit
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.ledger import Ledger
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
@@ -36,7 +37,8 @@ PACKAGE = Path(camac_dra.__file__).parent
 
 _LIBRARIES = ("numpy", "scipy", "highspy", "pandas", "pyarrow", "networkx", "torch")
 _RECORDS = {
-    record.__name__: record for record in (EvaluationResult, Reference, Ledger, CostUnit, Schedule, Shop)
+    record.__name__: record
+    for record in (EvaluationResult, Reference, Ledger, CostUnit, ScoreMetric, Schedule, Shop)
 }
 _FILE_PATTERN = "[0-9a-f]" * 64 + ".json"
 

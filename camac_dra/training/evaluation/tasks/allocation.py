@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
+from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
@@ -74,9 +75,9 @@ class AllocationTask(Task):
         *,
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
-        """Score a policy by the metric that training maximises."""
+        """Score a policy by the `Dynamics.score_metric`."""
         result = evaluate(policy, self.config, num_episodes, seed)
-        return result.means(), self._score_of(result)
+        return result.means(), self._checkpoint_score(result)
 
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
@@ -84,10 +85,14 @@ class AllocationTask(Task):
         """Plan `score` as one job, since the episodes run as one batch."""
         return _plan(policy, partial(self.score, policy, num_episodes, seed))
 
-    def _score_of(self, result: EvaluationResult) -> float:
-        environment = self.config.environment
-        rewards_efficiency = environment.reward_function == "efficiency" and environment.reward_fn is None
-        return result.means()["efficiency" if rewards_efficiency else "reward"]
+    def _checkpoint_score(self, result: EvaluationResult) -> float:
+        return result.score
+
+    def scenario_metric(self) -> ScoreMetric | None:
+        """Return the `Dynamics.score_metric`, unless it is the objective."""
+        problem = self.config.environment
+        metric = dynamics_class(problem).score_metric(problem)
+        return None if metric == EFFICIENCY else metric
 
     def describe(self) -> str:
         """Return the number of resources."""
@@ -140,7 +145,7 @@ class AllocationTask(Task):
             begin_stage(UNTRAINED)
             # Programs may read the rows by position, and expect this one early only for pretrained agents.
             index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
-            best = max((result() for result in untrained), key=lambda result: result.efficiency.mean())
+            best = max((result() for result in untrained), key=lambda result: result.score)
             is_adapted = pretrained is not None or PRETRAINED in left_out
             description = "the same network with random weights" if is_adapted else UNTRAINED_DESCRIPTION
             results.insert(index, replace(best, name=UNTRAINED, description=description))
@@ -232,7 +237,7 @@ class AllocationTask(Task):
         """Evaluate the heuristic called ``name`` on the validation episodes."""
         result = baseline_result(BaselineJob(name, validation=True), self.config, background)
         assert isinstance(result, EvaluationResult)
-        return {**result.means(), "score": self._score_of(result)}
+        return {**result.means(), "score": self._checkpoint_score(result)}
 
 
 def _plan(policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:

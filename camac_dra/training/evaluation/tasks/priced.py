@@ -39,11 +39,11 @@ class PricedTask(AllocationTask):
         at_once = BaselineJob(at_once_rule(self.config.environment.held_out()).name)
         return [at_once, *(job for job in super().baseline_jobs(heuristics) if job != at_once)]
 
-    def _score_of(self, result: EvaluationResult) -> float:
+    def _checkpoint_score(self, result: EvaluationResult) -> float:
         """Return the ledger's score if the way of bidding asks for it."""
         if bidding_spec(self.config.model.bidding).ranked_by_ledger and result.ledger is not None:
             return result.ledger.score
-        return super()._score_of(result)
+        return super()._checkpoint_score(result)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -1,4 +1,4 @@
-"""The job shop, where policies are judged by their makespans' gap."""
+"""The job shop, where policies are judged by their schedules."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.score_metric import GAP
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
@@ -21,13 +22,12 @@ if TYPE_CHECKING:
 class SchedulingTask(AllocationTask):
     """Orders bid for machines. Best known makespans, or lower bounds, take the place of the optimum."""
 
-    def _score_of(self, result: EvaluationResult) -> float:
-        return -100.0 * result.means()["gap"]
-
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
-        """Return the latest validation's gap. On random shops, it refers to a lower bound."""
+        """Return the latest validation's result. On random shops, a gap refers to a lower bound."""
         if validation is None:
             return ""
+        if (metric := self.scenario_metric()) and metric.key != GAP.key:
+            return f"validation {metric.label} {validation[metric.key]:.4g}"
         reference = " to a lower bound" * (_options(self.config.environment).orders is None)
         return f"validation gap{reference} {100.0 * validation['gap']:.1f} %"
 

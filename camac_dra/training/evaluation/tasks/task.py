@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.workers.spreading import Planned
@@ -67,9 +68,13 @@ class Task(ABC):
     ) -> tuple[dict[str, float], float]:
         """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
 
-        Benchmarks need the metric ``efficiency`` or ``return_per_agent``. See `PolicyRow` for
+        Benchmarks need the `scenario_metric`, ``efficiency`` or ``return_per_agent``. See `PolicyRow` for
         ``isolated``.
         """
+
+    def scenario_metric(self) -> ScoreMetric | None:
+        """Return the metric that ranks policies in place of ``efficiency``, if there is one."""
+        return None
 
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None

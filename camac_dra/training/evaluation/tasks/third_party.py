@@ -7,8 +7,8 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.environment.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
-from camac_dra.training.evaluation.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
 from camac_dra.training.starting_weights import with_starting_weights
