@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Mapping
+from textwrap import fill
 from typing import Any
 
 from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
@@ -122,6 +123,20 @@ def _select_file(
     episodes = "training.evaluation_episodes"
     config = config.with_value(OPTIONS, options)
     return config if episodes in settings or not num_episodes else config.with_value(episodes, num_episodes)
+
+
+def print_data_notes(config: Config, *, trains: bool) -> None:
+    """Print how the user's orders were read: those of the test, and of the training if it ``trains``."""
+    from camac_dra.environment.scenarios.job_shop.order_file import data_notes
+
+    problem = config.environment
+    notes = data_notes(problem, problem.held_out()) if trains else data_notes(problem.held_out())
+    for index, note in enumerate(notes):
+        label = ("" if index else "Orders:").ljust(13)
+        print(
+            fill(note, 80, initial_indent=label, subsequent_indent=" " * 13, break_on_hyphens=False),
+            flush=True,
+        )
 
 
 def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli import deploy_jobs
-from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, print_location
@@ -136,6 +136,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     config, request = _build_request(args, overrides)
     log = Path(str(request.log_dir))
+    print_data_notes(config, trains=False)
     deployed = deploy(config, request, display.say)
     print(deployed.text())
     if deployed.schedule is not None:

@@ -7,7 +7,7 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command
@@ -127,6 +127,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         if args.record is not None:
             policy = RecordedPolicy(policy)
     names = [name for name in names if name != policy.name]
+    print_data_notes(config, trains=False)
     display = make_display(quiet=args.quiet)
     title = f"Evaluating {policy.name} and its baselines"
     with (

@@ -9,7 +9,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli import deploy
-from camac_dra.cli.data import DATA, with_data
+from camac_dra.cli.data import DATA, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
@@ -101,6 +101,7 @@ def run_training(experiment: Experiment, display: Display) -> int:
     """
     from camac_dra.training.training_loop import Status
 
+    print_data_notes(experiment.config, trains=True)
     path = experiment.run.path
     display.say(f"Writing to {path}; curves: {curves_command(path)}")
     status = experiment.train()

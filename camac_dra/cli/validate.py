@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from camac_dra.cli.data import DATA, with_data
+from camac_dra.cli.data import DATA, print_data_notes, with_data
 from camac_dra.cli.options import CONFIG
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
@@ -29,6 +29,7 @@ def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.environments import check_training_setup
 
     check_training_setup(config)
+    print_data_notes(config, trains=True)
     print(f"{args.config}: valid")
     return 0
 

@@ -26,6 +26,7 @@ from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.scenarios.job_shop.order_file import data_notes
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
@@ -112,6 +113,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     steps = _deployed_problem(config).max_episode_length if request.steps is None else request.steps
     if (scope := task_for(config).describe_deployment()) is not None:
         say(scope)
+    notes = data_notes(config.environment.held_out())  # now, since the file may change during the run
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
@@ -156,6 +158,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         learned=None if learning is None else _learning_result(learning),
         grants=grants,
         schedule=next(iter(plant.env.schedules), None),
+        data_notes=notes,
     )
 
 

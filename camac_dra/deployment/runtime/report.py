@@ -65,6 +65,7 @@ class Deployed:
     learned: LearningResult | None = None  # None: the agents were frozen
     grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
     schedule: Schedule | None = None  # of the last job shop that was finished
+    data_notes: Sequence[str] = ()  # on how the user's orders were read
 
     @property
     def finished(self) -> bool:
@@ -140,7 +141,7 @@ class Deployed:
         facts.append((f"{summary.over_capacity}", "decisions had grants above the capacity"))
         sections.append(PageSection("All metrics", table=self.metrics_table()))
         finding = Finding(self._subject(title), [answer], lead, self._cautions("requests"), facts, sections)
-        return Page([finding], (), {"Command used for this run:": [again]}, configuration)
+        return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)
 
     def _subject(self, title: str) -> str:
         return f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"

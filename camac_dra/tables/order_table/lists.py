@@ -40,6 +40,8 @@ def expand_lists(table: OrderTable) -> np.ndarray:
         table.refuse(counts > 1, "machine", rule)
         return np.arange(len(cells))
     check_rows(table.path, counts.sum())
+    is_short = [_is_abbreviated(names) for names in machines]
+    table.refuse(is_short, "machine", "must give each name in full, as in M1|M2")
     if (counts > 1).any():
         table.warn(f"Cells such as {table.example('machine', counts > 1)} list alternative machines.")
     columns = {"machine": list(chain.from_iterable(machines))}
@@ -84,7 +86,9 @@ def _is_list(cell: str, separator: str, time: str, known: Set[str], expects_list
         return separator != " " or len(names) == 1 or _are_machines(names, known) or names[0].isdecimal()
     if separator not in cell:
         return False
-    if separator != " " and len(_split(time, separator)) == len(names) > 1 and not re.fullmatch(NUMBER, time):
+    if separator == " ":  # "Drill press" is one machine, even in a shop with a drill and a press
+        return not plain and _are_machines(names, set())
+    if len(_split(time, separator)) == len(names) > 1 and not re.fullmatch(NUMBER, time):
         return True
     if separator not in _USUAL_SEPARATORS:
         return not plain and _are_machines(names, known)
@@ -99,6 +103,14 @@ def _are_machines(names: list[str], known: Set[str]) -> bool:
     """Return whether all names occur elsewhere, or differ only in a last number or letter (M1, M2)."""
     stems = {re.sub(r"\d{1,9}$|[ _-][A-Z]$", "", name) for name in names}
     return len(names) > 1 and (known >= set(names) or (len(stems) == 1 and stems != {""}))
+
+
+def _is_abbreviated(names: list[str]) -> bool:
+    """Return whether a list is like "CNC 1;2;3"."""
+    first, *others = names
+    return bool(others and re.search(r"\D\d\d?$", first)) and all(
+        name.isdecimal() and len(name) <= 2 for name in others
+    )
 
 
 def _resembles_list(cell: str, known: Set[str]) -> bool:

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import date
+from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
 import numpy as np
 from pydantic import BeforeValidator, Field
 
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
 from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, seconds_in
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
@@ -107,11 +109,26 @@ class OrderFile(Section):
             notes.append("There are no due dates.")
         elif 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
             notes.append("Most orders would be late even in an empty shop. Check the units and time 0.")
-        return tuple(notes)
+        return tuple(map(_printable, notes))
 
     def _options(self) -> ReadOptions:
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
         return ReadOptions(columns, self.sheet, self.time_unit, self.now, self.plain)
+
+
+def data_notes(*problems: EnvironmentConfig) -> tuple[str, ...]:
+    """Return the `OrderFile.notes` of each different file that ``problems`` read their shops from."""
+    files = [
+        dynamics_class(problem).options_of(problem)
+        for problem in problems
+        if issubclass(dynamics_class(problem).Settings, OrderFile)
+    ]
+    return tuple(chain.from_iterable(dict.fromkeys(file.notes() for file in files)))
+
+
+def _printable(text: str) -> str:
+    """Escape control characters, which a terminal would obey."""
+    return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
 
 
 def _describe_size(shops: Sequence[Shop]) -> str:

@@ -42,6 +42,7 @@ class ScheduleComparison(Comparison):
     schedules: Mapping[str, Sequence[Schedule]]  # by policy
     num_available: int  # shops in the file, of which the first ``num_episodes`` were played
     sigma: float  # the uncertainty of the times
+    data_notes: Sequence[str] = ()  # on how the user's orders were read
 
     @property
     def gap_reference(self) -> str:
@@ -109,6 +110,7 @@ class ScheduleComparison(Comparison):
             "gap_reference": self.gap_reference,
             "planner_verdict": self.planner_verdict and self.planner_verdict.to_dict(),
             "instances": shops,
+            "data_notes": list(self.data_notes),
         }
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
@@ -152,7 +154,7 @@ class ScheduleComparison(Comparison):
             [(_format_result(row), f"{row.name} ({_kind(row)})") for row in rows],
             [self._ranking(), PageSection(heading, gantt=self.chart())],
         )
-        return Page([finding])
+        return Page([finding], self.data_notes)
 
     def _ranking(self) -> PageSection:
         headings, cells = self.cells()

@@ -58,6 +58,7 @@ class SchedulingTask(AllocationTask):
             schedules={result.name: result.schedules for result in results},
             num_available=len(_shops_in(self.config.environment.held_out())) or len(results[0].schedules),
             sigma=_options(self.config.environment.held_out()).sigma,
+            data_notes=_options(self.config.environment.held_out()).notes(),
         )
 
 

@@ -1,0 +1,113 @@
+"""The flags that describe a table of orders, and the notes on the screen and in the reports."""
+
+import json
+import re
+from pathlib import Path
+
+import pytest
+
+from camac_dra.cli.data import with_data
+from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
+from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
+from camac_dra.run import main
+from camac_dra.utils.config.config_loader import build_config
+
+DATA = ["--config", "job_shop", "--data", "orders.csv", "--columns", "order=Part,time=Span, net"]
+
+
+class FirstShopOnly(JobShop):
+    @classmethod
+    def data_options(cls, path):
+        return {"orders": path, "instances": ["plain"]}, 1
+
+
+class DatedShop(JobShop):
+    class Settings(JobShop.Settings):
+        plain = False
+
+    @classmethod
+    def select_data(cls, problem, path, *, trains):
+        return {"orders": path, "evaluation": {"sigma": 0.5}}, None
+
+
+@pytest.fixture(autouse=True)
+def _orders(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("orders.csv").write_text('Part,machine,"Span, net",due,<b>[/x]\nA,saw,5,9,\nB,saw,3,9,\n')
+    Path("plain.csv").write_text("order,machine,time\nA,saw,5\n")
+
+
+def config_of(scenario):
+    return build_config("job_shop", {"environment.dynamics.kind": f"{__name__}.{scenario.__name__}"})
+
+
+def assert_notes_are_shown_once(capsys):
+    screen = " ".join("".join(capsys.readouterr()).split())
+    (report,) = Path().rglob("report.html")
+    for text, heading in ((screen, "<b>[/x]"), (report.read_text(), "&lt;b&gt;[/x]")):
+        assert [text.count(phrase) for phrase in ("Read 2 orders", "This scenario ignores", heading)] == [
+            1,
+            1,
+            1,
+        ]
+
+
+def test_evaluate_shows_the_notes(capsys):
+    assert main(["evaluate", *DATA, "--policy", "spt", "--heuristics", "none", "--json", "out.json"]) == 0
+    assert_notes_are_shown_once(capsys)
+    assert "'Part' as order" in json.loads(Path("out.json").read_text())["data_notes"][1]
+
+
+def test_deploy_shows_the_notes(ray_session, capsys):
+    assert main(["deploy", *DATA, "--policy", "spt", "--agents_per_actor", "2"]) == 0
+    assert_notes_are_shown_once(capsys)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
+def test_training_shows_the_notes(ray_session, capsys):
+    assert main([*DATA, "--training.num_episodes", "8", "--training.total_envs", "8"]) == 0
+    assert_notes_are_shown_once(capsys)
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("job_shop --sheet A", "--sheet: .*needs --data"),
+        ("manufacturing --data plain.csv --time_unit h", "--time_unit: would have no effect"),
+        ("job_shop --data plain.csv --time_unit h", "--time_unit: would have no effect"),
+        ("job_shop --data plain.csv --time_unit shifts", "--time_unit: must be s, min, h or d"),
+        ("job_shop --data plain.csv --now 2024-03-01", "--now: would have no effect.*own_shop"),
+        ("job_shop --data plain.csv --sheet A", "not an Excel workbook"),
+        ("job_shop --data plain.csv --columns due=time", "--columns: due would have no effect"),
+        ("job_shop --data plain.csv --columns order", "--columns: must name each column once"),
+        ("job_shop --data plain.csv --columns order=", "--columns: order is required"),
+        ("job_shop --data plain.csv --columns mashine=x", "Did you mean 'machine'"),
+        ("job_shop --data plain.csv --columns time=tim", "line 1: .*Did you mean 'time'"),
+    ],
+)
+def test_invalid_and_needless_flags_are_refused(words, message, capsys):
+    assert main(["validate", *words.split()]) == 2
+    assert re.search(message, capsys.readouterr().err)
+
+
+def test_new_data_do_not_inherit_the_stored_flags(caplog):
+    Path("dated.csv").write_text("order,machine,hours,release\nA,saw,5,2024-03-02\n")
+    stored = with_data(config_of(DatedShop), "dated.csv", {}, {"now": "2024-03-01"}, trains=True)
+    for path, release in ((None, 24), ("dated.csv", 0)):
+        problem = with_data(stored, path, {}, trains=False, is_stored=True).environment
+        training, test = map(DatedShop.options_of, (problem, problem.held_out()))
+        assert (training.read()[0].release[0], test.read()[0].release[0]) == (24, release)
+        assert (training.sigma, test.sigma) == (0.0, 0.5)
+    assert "without the stored --now 2024-03-01" in caplog.text
+
+
+def test_a_subclass_still_selects_its_data_with_data_options():
+    config = with_data(config_of(FirstShopOnly), "plain.csv", {}, trains=True)
+    assert config.environment.dynamics.options["instances"] == ["plain"]
+
+
+def test_the_example_of_the_manual_is_read(root):
+    page = (root / "docs" / "orders.md").read_text()
+    Path("example.csv").write_text(page.split("```")[1].removeprefix("csv\n"))
+    (shop,) = OrderFile(orders="example.csv", now="2024-03-04T06:00").read()
+    assert (shop.time.tolist(), shop.due.tolist()) == ([60, 240, 300, 100], [42 * 60, 8 * 60])
