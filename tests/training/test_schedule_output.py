@@ -21,6 +21,16 @@ from camac_dra.utils.shop import Schedule, Shop
 TIMES = np.array([[0.0, 0.1 + 0.2], [2.0, 123456789.0]])
 SHOP = Shop("monday", ("4711",), ("drill", "saw"), np.array([0, 0]), np.array([1, 0]), np.diff(TIMES)[:, 0])
 CHART = gantt_chart({"trained": Schedule(SHOP, TIMES)})
+FLEXIBLE = Shop(
+    "monday",
+    ("4711",),
+    ("drill", "laser", "lathe", "saw"),
+    order=np.zeros(3, int),
+    machine=np.array([1, 3, 0]),
+    time=np.ones(3),
+    step=np.array([1, 1, 0]),
+    steps=("=20", "10"),
+)
 
 
 def read_rows(path: Path) -> list[list[str]]:
@@ -47,6 +57,34 @@ def test_every_policy_and_shop_is_written_exactly(tmp_path: Path) -> None:
     ]
     assert picture == path.parent / "week.1.svg"
     assert "trained: makespan 123,456,789" in picture.read_text("utf-8")
+
+
+@pytest.mark.parametrize(
+    ("shop", "chosen", "steps"),
+    [
+        (FLEXIBLE, [1, 2], ["10", "'=20"]),
+        (replace(FLEXIBLE, steps=()), [1, 2], ["1", "2"]),
+        (SHOP, [0, 1], ["1", "2"]),
+    ],
+)
+def test_a_choice_of_machines_adds_the_step(
+    tmp_path: Path, shop: Shop, chosen: list[int], steps: list[str]
+) -> None:
+    write_schedules(tmp_path / "out.csv", {"rule": [Schedule(shop, TIMES, np.array(chosen))]}, CHART)
+    header, *rows = read_rows(tmp_path / "out.csv")
+    assert ",".join(header) == "policy,instance,order,step,machine,start,end"
+    assert [row[3:6] for row in rows] == [[steps[0], "saw", "0"], [steps[1], "drill", "2"]]
+
+
+def test_the_chart_shows_each_policy_on_its_own_machines() -> None:
+    spans = np.array([[0.0, 1.0], [1.0, 2.0]])
+    choices = {"by_laser": np.array([0, 2]), "by_saw": np.array([1, 2])}
+    plot = gantt_chart({name: Schedule(FLEXIBLE, spans, chosen) for name, chosen in choices.items()}).layout()
+    assert [label for _, label, _ in plot["rows"]] == ["drill", "laser", "saw"]
+    assert "Machines without work are not shown." in plot["caption"]
+    machine_at = {y: label for y, label, _ in plot["rows"]}
+    routes = [[machine_at[y] for _, y, *_ in panel["labels"]] for panel in plot["panels"]]
+    assert routes == [["laser", "drill"], ["saw", "drill"]]
 
 
 @pytest.mark.parametrize(

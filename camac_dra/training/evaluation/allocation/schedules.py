@@ -12,16 +12,18 @@ from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.reports import escape_csv_cell
-from camac_dra.utils.shop import Schedule
+from camac_dra.utils.shop import Schedule, Shop
 
-_HEADER = "policy,instance,order,machine,start,end\n"
+_COLUMNS = ("policy", "instance", "order", "step", "machine", "start", "end")
 
 
 def gantt_chart(schedules: Mapping[str, Schedule]) -> Gantt:
     """Return a chart of one shop's schedules, which are keyed by policy name."""
     shop = next(iter(schedules.values())).shop
     spans = {policy: schedule.spans for policy, schedule in schedules.items()}
-    return Gantt("schedule", shop.name, shop.orders, shop.machines, shop.order, shop.machine, spans)
+    machine = {policy: shop.machine[schedule.option] for policy, schedule in schedules.items()}
+    order = shop.order[shop.first_option]
+    return Gantt("schedule", shop.name, shop.orders, shop.machines, order, machine, spans)
 
 
 def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:
@@ -48,15 +50,20 @@ def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], 
 
     ``schedules`` holds one schedule per shop for each policy. Times are exact. Names are quoted, and
     get a leading apostrophe if a spreadsheet would evaluate them as a formula. Both files are rendered before
-    either is written, and each is replaced atomically.
+    either is written, and each is replaced atomically. Only schedules with a choice of machines have the
+    column ``step``.
 
     Raises:
         OutputError: a file cannot be written, or the disk is full.
     """
+    has_steps = any(each.chosen is not None for per_shop in schedules.values() for each in per_shop)
+    columns = [column for column in _COLUMNS if has_steps or column != "step"]
     text = io.StringIO()
-    text.write(_HEADER)
+    text.write(",".join(columns) + "\n")
     # Minimal quoting would leave semicolons and tabs bare, and spreadsheets may split cells at those.
-    writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
+    writer = csv.DictWriter(
+        text, columns, extrasaction="ignore", lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC
+    )
     for policy, per_shop in schedules.items():
         for schedule in per_shop:
             writer.writerows(_rows(policy, schedule))
@@ -67,11 +74,21 @@ def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], 
     return _chart_path(path)
 
 
-def _rows(policy: str, schedule: Schedule) -> Iterator[list[str | float]]:
+def _rows(policy: str, schedule: Schedule) -> Iterator[dict[str, str | float]]:
     shop = schedule.shop
-    for order, machine, times in zip(shop.order, shop.machine, schedule.spans.tolist(), strict=True):
-        names = (policy, shop.name, shop.orders[order], shop.machines[machine])
-        yield [*map(escape_csv_cell, names), *(int(time) if time.is_integer() else time for time in times)]
+    steps = _step_names(shop)
+    for option, times in zip(schedule.option, schedule.spans.tolist(), strict=True):
+        order, machine = shop.orders[shop.order[option]], shop.machines[shop.machine[option]]
+        names = map(escape_csv_cell, (policy, shop.name, order, steps[option], machine))
+        numbers = (int(time) if time.is_integer() else time for time in times)
+        yield dict(zip(_COLUMNS, (*names, *numbers), strict=True))
+
+
+def _step_names(shop: Shop) -> list[str]:
+    """Return the name of each option's step, or else its position on the route, counted from 1."""
+    if shop.step is not None and shop.steps:
+        return [shop.steps[step] for step in shop.step]
+    return [str(position + 1) for position in shop.position]
 
 
 def _chart_path(path: StrPath) -> Path:

@@ -19,7 +19,7 @@ from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.page.rendering import choose_ticks, template_environment
 
-# The kinds of series. The values are class names in page.css.
+# The kinds of series. The values are class names in chart.css.
 MAIN_SERIES = "ours"  # the main result
 BASELINE_SERIES = "before"  # the baseline
 OTHER_SERIES = "other"

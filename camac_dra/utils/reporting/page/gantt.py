@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import colorsys
+import os
 import re
 import unicodedata
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -21,7 +23,7 @@ _ROW_HEIGHT = 18
 _BAR_HEIGHT = 16
 _TITLE_HEIGHT = 34
 _AXIS_HEIGHT = 24
-_CHARACTER_WIDTH = 7  # of the monospace font in page.css
+_CHARACTER_WIDTH = 7  # of the monospace font in chart.css
 _MAX_LABEL = 16  # characters
 _MAX_TITLE = 24
 _MAX_TOOLTIP = 60
@@ -33,8 +35,9 @@ _UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")  # i
 class Gantt:
     """A chart with one panel per policy on a common time axis, a row per machine and a colour per order.
 
-    Only the `MAX_MACHINES` busiest machines are shown. If they have more than `MAX_BARS` operations, the bars
-    are merged into busy periods. The caption says so in both cases.
+    The axis begins at the first start. Only the `MAX_MACHINES` busiest machines are shown, and none that is
+    idle under every policy. If they have more than `MAX_BARS` operations, the bars are merged into busy
+    periods. The caption says so in each case.
     """
 
     name: str  # file name without the extension
@@ -42,7 +45,7 @@ class Gantt:
     orders: Sequence[str]
     machines: Sequence[str]
     order: np.ndarray  # (J,) indices into ``orders``
-    machine: np.ndarray  # (J,) indices into ``machines``
+    machine: Mapping[str, np.ndarray]  # (J,) indices into ``machines``, by policy
     schedules: Mapping[str, np.ndarray]  # (J, 2) finite start and end times, for at least one policy
 
     def svg(self) -> str:
@@ -55,74 +58,82 @@ class Gantt:
         Text and lines are placed at percentages of the time axis, so only the bars stretch with the page.
         """
         machines = self._busiest_machines()
-        shown = np.isin(self.machine, machines)  # (J,)
-        row = np.searchsorted(machines, self.machine[shown])
-        is_merged = len(row) > MAX_BARS
-        horizon = max(float(times.max()) for times in self.schedules.values()) or 1.0
+        shown = {policy: np.isin(machine, machines) for policy, machine in self.machine.items()}  # (J,)
+        is_merged = any(mask.sum() > MAX_BARS for mask in shown.values())
+        origin = min(float(times.min()) for times in self.schedules.values())
+        horizon = max(float(times.max()) for times in self.schedules.values())
+        span = (horizon - origin) or 1.0
         rows_height = _ROW_HEIGHT * len(machines)
         panel_height = _TITLE_HEIGHT + rows_height + _AXIS_HEIGHT
         panels = []
         for index, (policy, times) in enumerate(self.schedules.items()):
-            x = times[shown] / horizon * _WIDTH
-            bars = _layout_busy(row, x) if is_merged else self._layout_orders(self.order[shown], row, x)
+            drawn = shown[policy]
+            row = np.searchsorted(machines, self.machine[policy][drawn])
+            x = (times[drawn] - origin) / span * _WIDTH
+            bars = _layout_busy(row, x) if is_merged else self._layout_orders(self.order[drawn], row, x)
             frame = {
                 "policy": _shorten(policy, _MAX_TITLE),
                 "makespan": _format_time(times.max()),
-                "end": _percent(times.max() / horizon),
+                "end": _percent((times.max() - origin) / span),
                 "top": index * panel_height + _TITLE_HEIGHT,
             }
             panels.append(frame | bars)
         return {
-            "caption": self._caption(is_merged=is_merged),
+            "caption": self._caption(len(machines), is_merged=is_merged),
             "width": _WIDTH,
             "height": len(panels) * panel_height,
             "rows_height": rows_height,
-            "ticks": [(_percent(time / horizon), _format_time(time)) for time in choose_ticks(0.0, horizon)],
+            "ticks": [
+                (_percent((time - origin) / span), f"{time:,.15g}") for time in choose_ticks(origin, horizon)
+            ],
             "panels": panels,
             **_layout_rows([self.machines[machine] for machine in machines]),
         }
 
     def _busiest_machines(self) -> np.ndarray:
         """Return the indices of the machines to show, in increasing order."""
-        start, end = next(iter(self.schedules.values())).T
-        load = np.bincount(self.machine, end - start, len(self.machines))
-        return np.sort(np.argsort(-load, kind="stable")[:MAX_MACHINES])
+        machine = np.concatenate([self.machine[policy] for policy in self.schedules])
+        start, end = np.concatenate(list(self.schedules.values())).T
+        used, index = np.unique(machine, return_inverse=True)
+        load = np.bincount(index, end - start)
+        return np.sort(used[np.argsort(-load, kind="stable")[:MAX_MACHINES]])
 
-    def _caption(self, *, is_merged: bool) -> list[str]:
+    def _caption(self, num_rows: int, *, is_merged: bool) -> list[str]:
         sentences = [
             f"Schedules for {_shorten(self.instance, _MAX_TITLE)}, with a row for each machine.",
             f"The {len(self.order):,} operations are too many to draw, so bars show when a machine is busy."
             if is_merged
             else "Each bar is an operation, coloured by its order.",
         ]
-        if len(self.machines) > MAX_MACHINES:
+        if num_rows < min(len(self.machines), MAX_MACHINES):
+            sentences.append("Machines without work are not shown.")
+        elif num_rows < len(self.machines):
             sentences.append(f"Only the {MAX_MACHINES} busiest of {len(self.machines):,} machines are shown.")
         return sentences
 
     def _layout_orders(self, order: np.ndarray, row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
         """Return one shape per order and the labels, for B bars with left and right edges ``x`` (B, 2)."""
+        short_names = _distinct_labels(self.orders)
         shapes = []
         labels: list[tuple[float, int, str, int]] = []
         for index in np.unique(order):
             name = self.orders[index]
             bars = order == index
             shapes.append((_shorten(name, _MAX_TOOLTIP), _colour(index), _outline(row[bars], x[bars])))
-            labels.extend(_place_labels(_shorten(name, _MAX_LABEL), row[bars], x[bars]))
+            labels.extend(_place_labels(short_names[name], row[bars], x[bars]))
         return {"orders": shapes, "labels": labels}
 
 
 def _layout_rows(names: Sequence[str]) -> dict[str, Any]:
     """Return each row's y, label and tooltip, and the left margin that the labels need."""
-    rows = [
-        (_row_centre(row), _shorten(name, _MAX_LABEL), _shorten(name, _MAX_TOOLTIP))
-        for row, name in enumerate(names)
-    ]
+    labels = _distinct_labels(names)
+    rows = [(_row_centre(row), labels[name], _shorten(name, _MAX_TOOLTIP)) for row, name in enumerate(names)]
     return {"rows": rows, "margin": max(_text_width(label) for _, label, _ in rows) + _CHARACTER_WIDTH}
 
 
 def _layout_busy(row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
     """Round the bars' edges ``x`` (B, 2) to whole pixels, and merge the bars that touch."""
-    busy = np.zeros((row.max() + 1, _WIDTH), bool)
+    busy = np.zeros((row.max(initial=0) + 1, _WIDTH), bool)
     for index, (left, right) in zip(row, np.rint(x).astype(int), strict=True):
         busy[index, left:right] = True
     rows, edges = np.nonzero(np.diff(busy, prepend=False, append=False))
@@ -150,6 +161,31 @@ def _colour(order: int) -> str:
     lightness = (0.68, 0.76, 0.84)[order % 3]
     channels = colorsys.hls_to_rgb(order * _GOLDEN_ANGLE % 1.0, lightness, 0.6)
     return "#" + bytes(round(255 * channel) for channel in channels).hex()
+
+
+def _distinct_labels(names: Sequence[str]) -> dict[str, str]:
+    """Return a short label for each name. Labels that would be equal show the part where the names differ."""
+    labels = {name: _shorten(name, _MAX_LABEL) for name in names}
+    for length in (_MAX_LABEL, _MAX_TOOLTIP):
+        for group in _sharing_a_label(labels):
+            start = max(len(os.path.commonprefix(group)) - length // 2, 0)  # noqa: RUF071 (not paths)
+            labels |= {name: _excerpt(name, start, length) for name in group}
+    for group in _sharing_a_label(labels):
+        labels |= {name: f"{labels[name]} ({number})" for number, name in enumerate(group, 1)}
+    return labels
+
+
+def _sharing_a_label(labels: Mapping[str, str]) -> list[list[str]]:
+    groups = defaultdict(list)
+    for name, label in labels.items():
+        groups[tuple(label.split())].append(name)  # SVG collapses white space
+    return [group for group in groups.values() if len(group) > 1]
+
+
+def _excerpt(name: str, start: int, length: int) -> str:
+    """Return at most ``length`` characters from ``start`` on, with an ellipsis at each cut."""
+    text = f"…{name[start:]}" if start else name
+    return _UNPRINTABLE.sub(" ", text if len(text) <= length else f"{text[: length - 1]}…")
 
 
 def _shorten(name: str, length: int) -> str:

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 
 _MAX_UNWRAPPED_CELL = 22  # cells with up to this many characters never wrap
 _MAX_UNWRAPPED_NAME = 12  # names with up to this many characters never wrap
+_PIXELS_PER_REM = 16
 _TICK_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as multiples of a power of ten
 
 
@@ -31,8 +32,28 @@ def template_environment() -> Environment:
     )
     pages.filters["breakable"] = _allow_line_breaks
     pages.filters["with_units"] = _keep_units_attached
+    pages.filters["standalone"] = _standalone_style
+    pages.filters["stretched"] = _stretch_points
     pages.tests["prose"] = lambda cell: len(cell) > _MAX_UNWRAPPED_CELL
     return pages
+
+
+def _standalone_style(css: str) -> Markup:
+    """Return our own ``css`` for an SVG file, whose viewer may know neither variables nor ``rem``.
+
+    Such viewers get each variable's first value, and skip the original rules that give browsers a dark mode.
+    """
+    values = dict(reversed(re.findall(r"(--\w+): (#\w+)", css)))
+    plain = re.sub(r"@media[^}]*}\s*}\s*|:root[^}]*}\s*", "", css)
+    plain = re.sub(r"var\((--\w+)\)", lambda match: values[match[1]], plain)
+    plain = re.sub(r"([\d.]+)rem", lambda match: f"{_PIXELS_PER_REM * float(match[1]):g}px", plain)
+    return Markup(f"{plain}\n@supports (--variables: 1) {{\n{css}\n}}")
+
+
+def _stretch_points(points: str, width: int, height: int) -> str:
+    """Convert an SVG list of points from percentages to a box of the given size."""
+    pairs = (map(float, point.split(",")) for point in points.split())
+    return " ".join(f"{x * width / 100:g},{y * height / 100:g}" for x, y in pairs)
 
 
 def _allow_line_breaks(name: str) -> Markup:
