@@ -10,7 +10,7 @@ import numpy as np
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.dispatching import DispatchingRule
-from camac_dra.environment.scenarios.job_shop.tabu_search import tabu_search
+from camac_dra.environment.scenarios.job_shop.tabu_search import shift_left, tabu_search
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.vector_environment import VectorEnvironment
 
@@ -31,7 +31,8 @@ class FlowDueDate(DispatchingRule):
 class TabuPlanner(Heuristic):
     """Plans every machine's sequence by tabu search, with the agents' information, and follows that plan.
 
-    Under uncertain times, the search continues from its plan whenever an operation ends.
+    Under uncertain times, the search continues from its plan whenever an operation ends. With exact times,
+    operations move into idle gaps, since the search ignores waits off the critical path.
     """
 
     name = "tabu"
@@ -65,17 +66,22 @@ class TabuPlanner(Heuristic):
         """Rank the open operations of one shop."""
         ranks = self._ranks[index]
         is_open = _is_open(floor["begun"][index], floor["length"][index], ranks.shape[1])
+        order = np.nonzero(is_open)[0]
+        machine, time = floor["route"][index][is_open], floor["times"][index][is_open]
         sequence = tabu_search(
-            order=np.nonzero(is_open)[0],
-            machine=floor["route"][index][is_open],
-            time=floor["times"][index][is_open],
+            order,
+            machine,
+            time,
             order_ready=floor["ready"][index],
             machine_ready=floor["free"][index],
             sequence=np.argsort(ranks[is_open]) if step else None,
             moves=self._settings.replanning_moves if step else self._settings.tabu_moves,
             seed=step,
         )
-        ranks[is_open] = np.argsort(sequence)
+        if self._settings.sigma:  # the gaps are only expected, so filling one may delay the critical path
+            ranks[is_open] = np.argsort(sequence)
+        else:
+            ranks[is_open] = shift_left(order, machine, time, sequence)
 
 
 def _is_open(begun: np.ndarray, length: np.ndarray, width: int) -> np.ndarray:
