@@ -26,6 +26,8 @@ from camac_dra.rllib.auction_episodes import (
     conflict_columns,
     rollout_advantages,
 )
+from camac_dra.rllib.auction_runner import AuctionEnvRunner
+from camac_dra.rllib.auctions import ConflictsToBatch
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.learners import minibatches
@@ -107,6 +109,27 @@ def test_the_baseline_is_the_mean_of_the_rollouts_of_one_problem():
 def test_a_rollout_that_ends_early_stays_in_the_baseline():
     rewards = np.array([[0.0, 0.0], [100.0, 0.0], [0.0, 98.0]])
     assert rollout_advantages(rewards, np.array([0, 1, 2, 3, 5]), 2, 1.0).tolist() == [[1, -1]] * 3
+
+
+def test_the_rollouts_that_share_a_baseline_play_one_shop():
+    runner = AuctionEnvRunner(config=configured(shop(), 12).training(rollouts_per_problem=4))
+    runner.sample(num_episodes=12)
+    times = runner.env.core.state.world["times"].reshape(4, 3, -1)  # as in rollout_advantages
+    assert (times == times[0]).all()
+    assert len(np.unique(times[0], axis=0)) == 3
+
+
+def test_the_probability_ratio_is_one_before_the_first_update():
+    runner = AuctionEnvRunner(config=configured(shop()))
+    module = runner.module["shared"]
+    module.inference_only = False
+    for parameter in module.parameters():  # the starting weights give almost equal scores
+        nn.init.normal_(parameter, std=0.1, generator=torch.Generator().manual_seed(0))
+    batch = ConflictsToBatch()(rl_module=runner.module, episodes=runner.sample(num_episodes=8))["shared"]
+    logp = Auction(module.forward_train(batch)[Columns.ACTION_DIST_INPUTS]).logp(batch[Columns.ACTIONS])
+    ratio = (logp - batch[Columns.ACTION_LOGP]).exp()[batch[Columns.LOSS_MASK]]
+    assert len(ratio) > 8
+    torch.testing.assert_close(ratio, torch.ones_like(ratio))
 
 
 def test_minibatches_hold_whole_conflicts():

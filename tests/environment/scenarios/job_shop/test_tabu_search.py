@@ -67,6 +67,12 @@ def test_awkward_shops_stay_feasible_and_never_get_worse():
         assert makespans == sorted(makespans, reverse=True), seed
 
 
+def test_a_fixed_budget_gives_the_released_makespan():
+    shop = classic_shop(15, 10)
+    makespans = [makespan(shop, tabu_search(*shop, None, moves)) for moves in (30, 100, 300, 1000)]
+    assert makespans == [1265, 1235, 1195, 1169]
+
+
 def test_a_warm_start_is_kept_and_no_argument_changes():
     shop, start = classic_shop(6, 6), np.arange(36)
     np.testing.assert_array_equal(tabu_search(*shop, start, 0), start)
