@@ -152,6 +152,8 @@ def _read_table(path: str, file: TextFile, options: ReadOptions) -> tuple[pd.Dat
     table = OrderTable(path, file, options)
     if options.limited:
         shop_limits.check_rows(path, len(table.cells))
+        if "instance" not in table:  # the usual excess is found without converting any cells
+            shop_limits.check_orders(f"{path}:", table.cells["order"].nunique(), options.plain)
     with np.errstate(over="ignore"):  # the finished shops are checked for that
         rows = read_rows(table, _stem(path))
     return rows, table.describe_columns(), table.notes

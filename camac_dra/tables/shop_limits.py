@@ -48,10 +48,15 @@ def check_instances(path: str, count: int) -> None:
     _check_limit(f"{path}:", count, MAX_SHOPS, "instances")
 
 
+def check_orders(subject: str, count: int, plain: bool) -> None:
+    """Refuse too many orders for a ``plain`` job shop, or else for an order book."""
+    _check_limit(subject, count, MAX_ORDERS if plain else MAX_BOOK_ORDERS, "orders")
+
+
 def check_size(subject: str, shop: Shop, plain: bool) -> None:
     """Refuse a shop that is too large for a ``plain`` job shop, or else for an order book."""
     orders, machines = len(shop.orders), len(shop.machines)
-    _check_limit(subject, orders, MAX_ORDERS if plain else MAX_BOOK_ORDERS, "orders")
+    check_orders(subject, orders, plain)
     if plain:
         _check_limit(subject, len(shop.time), MAX_OPERATIONS, "operations")
         _check_limit(subject, orders * machines, MAX_ORDERS_X_MACHINES, "orders x machines")

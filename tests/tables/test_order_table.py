@@ -162,6 +162,7 @@ def test_all_columns_are_read_and_described() -> None:
         ("order,machine,Time (mm:ss)\nA,a,1:30", [{"a": 1.5}], "minutes and seconds"),
         (f"{BASE},unit\nA,a,2,h\nA,b,30,MIN", [{"a": 120}, {"b": 30}], "in minutes"),
         (f"{BASE},unit\nA,a,2,pcs\nA,b,3,m", [{"a": 2}, {"b": 3}], "not a unit of time"),
+        ("Job,Machine,Time/unit,Time unit,Qty\nA,a,2,h,3", [{"a": 6}], "in hours"),
         ("order,machine,Total hours,qty\nA,a,2,50", [{"a": 2}], "totals"),
         ("Job,Machine(s),Machine hours\nA,a,2", [{"a": 2}], "in hours"),
         (f"{BASE},due,priority\nA,a,2,9,3", [{"a": 2}], "--columns weight=priority"),

@@ -27,7 +27,7 @@ _SHORT_YEAR = r"\d\d-\d\d-\d\d\b"  # its year may come first or last
 
 def has_dates(table: OrderTable, role: str) -> bool:
     """Return whether a column is written in dates rather than in numbers or durations."""
-    cells = table.cells[role][table.cells[role] != ""]
+    cells = table.cells[role][table.cells[role] != ""].drop_duplicates()
     if cells.str.fullmatch(r"\d{8}|\d{14}").all():  # as in 20240301
         return timestamps.timestamp_share(_normalised(cells)) == 1.0
     others = cells[~cells.str.fullmatch(NUMBER)]

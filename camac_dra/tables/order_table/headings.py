@@ -30,7 +30,7 @@ _CHOICE = "(eligible|allowed|usable|candidate|compatible|capable|possible|availa
 _OPERATION = "(operation|oper|op|vorgangs?|arbeitsgang)"
 _PLANNED = "(planned|standard|std|estimated|est|expected)?"
 _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|production|cycle|unit|piece)"
-_PER_PIECE = "(per)?(piece|pc|unit|part|item)"
+_PIECE = "(piece|pc|unit|part|item)"
 _WHEN = "(date|time|datetime|at|by|on)?"
 # The patterns of a role are in order of preference.
 _USUAL = {
@@ -50,7 +50,7 @@ _USUAL = {
         f"{_CENTRE}name",
     ],
     "time": [
-        f"{_PLANNED}{_WORK}?(time|duration)s?({_PER_PIECE})?|dauer|bearbeitungszeit",
+        f"{_PLANNED}{_WORK}?(time|duration)s?(per{_PIECE})?|dauer|bearbeitungszeit",
         f"total{_WORK}?(time|duration)|hours|hrs|minutes|mins|seconds",
     ],
     "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
@@ -131,7 +131,7 @@ def unit_in(heading: str) -> float | None:
 
 def is_per_piece(heading: str) -> bool:
     """Return whether a time's heading is like "Minutes per piece" or "Cycle time"."""
-    return not {"piece", "pc", "unit", "part", "item", "cycle"}.isdisjoint(_words(heading))
+    return any(re.fullmatch(f"{_PIECE}|cycle", word) for word in _words(heading))
 
 
 def is_total(heading: str) -> bool:
@@ -214,6 +214,7 @@ def _usual_role(heading: str) -> tuple[str, int]:
 def _words(heading: str) -> list[str]:
     """Split a heading into lower-case words. Numbers count too, since "Machine 2" is not "Machine"."""
     text = re.sub(CAPITAL, " ", plain_heading(heading)).casefold()
+    text = re.sub(f"/ ?(?={_PIECE})", " per ", text)
     text = re.sub(r"h+\]?:m+(in)?(:ss)?", "h", text)
     return re.findall(r"[^\W_]+", re.sub(r"m+(in)?:s+(ec)?", "min", text))
 

@@ -118,7 +118,7 @@ def _order_values(table: OrderTable, role: str, stated: pd.Series, order: np.nda
     values = stated.groupby(order).transform("first")
     if (differs := stated.notna() & (stated != values)).any():
         first = stated.notna() & (order == order[differs.argmax()])
-        earlier = f"line {table.cells.index[first.argmax()]} has {table.example(role, first)}"
+        earlier = f"line {table.line(first)} has {table.example(role, first)}"
         table.refuse(differs, role, f"must be the same throughout an order, or empty ({earlier})")
     if values.isna().any():
         effect = "are never late" if role == "due" else f"get {_IF_EMPTY[role]:g}"

@@ -66,11 +66,15 @@ class OrderTable(Trace):
 
     def warn(self, message: str, rows: Any = None) -> None:
         """Add a note, with the first line that is marked in ``rows`` (J,), if given."""
-        self.notes.append(message if rows is None else f"Line {self.cells.index[np.argmax(rows)]}: {message}")
+        self.notes.append(message if rows is None else f"Line {self.line(rows)}: {message}")
 
     def ignore(self, role: str, reason: str) -> None:
         """Stop using a column, and note the reason."""
         self.warn(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
+
+    def line(self, rows: Any) -> int:
+        """Return the number of the first line that is marked in ``rows`` (J,)."""
+        return int(self.cells.index[int(np.argmax(rows))])
 
     def example(self, role: str, rows: Any) -> str:
         """Format the first cell that is marked in ``rows`` (J,) for a message."""
