@@ -65,7 +65,9 @@ class Dynamics(ABC):
         has_price_trace: whether a subclass of `Queues` replays recorded prices. Agents may then bid from
             forecasts, and policies are compared by their savings.
         length_option: the option under ``evaluation`` that sets the length of a held-out episode, if any.
-        makes_schedules: whether this is a `JobShop`, whose policies are judged by their `schedules`.
+        makes_schedules: whether this is a `ShopScenario`, whose policies are judged by their `schedules`.
+        has_uneven_returns: whether the scale of the returns differs widely between episodes. `PPOAuctions`
+            then standardises each problem's advantages separately.
         closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
@@ -83,6 +85,7 @@ class Dynamics(ABC):
     has_price_trace: ClassVar[bool] = False
     length_option: ClassVar[str | None] = None
     makes_schedules: ClassVar[bool] = False
+    has_uneven_returns: ClassVar[bool] = False
     closing_advice: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
@@ -208,6 +211,13 @@ class Dynamics(ABC):
     def settle(self, world: World, draw: Any, grants: np.ndarray) -> tuple[World, Outcome]:
         """Apply the grants (B, N, R) and return the next state and the outcome, without side effects."""
 
+    def settle_in_place(self, world: World, draw: Any, grants: np.ndarray) -> tuple[World, Outcome]:
+        """Like `settle`, but free to overwrite ``world``. Override it if a copy costs more than the step.
+
+        The environment calls it with ``whole_episodes``, unless marginal credit re-runs the step.
+        """
+        return self.settle(world, draw, grants)
+
     def plan(self, weights: np.ndarray, draws: Sequence[Any]) -> Plan | None:
         """Return the optimal plan for whole episodes whose random events are known in advance.
 
@@ -241,6 +251,13 @@ class Dynamics(ABC):
     def data_records(self) -> Records | None:
         """Return the recorded data, by which test data are told from training data; None if generated."""
         return None
+
+    def elapsed(self, world: World, time: int) -> int:
+        """Return how much of ``episode_length`` has passed after ``time`` steps; episodes end with all of it.
+
+        Override it if the number of steps depends on the actions. The length is then only nominal.
+        """
+        return time
 
     def is_finished(self, world: World) -> bool:
         """Return whether further steps would change nothing in any of the episodes."""

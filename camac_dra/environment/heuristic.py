@@ -43,12 +43,14 @@ class Heuristic(RequestPolicy):
         told: a description of the heuristic's privileged information, which agents cannot observe. It is None
             if the heuristic uses no such information.
         agreement: the protocol by which agents coordinate their requests before submitting them, or None.
+        has_validation_line: whether it also plays the validation episodes as a rival, for TensorBoard.
     """
 
     description: str
     central: bool = False
     told: str | None = None
     agreement: Agreement | None = None
+    has_validation_line: bool = True
 
     @property
     def reads_observations(self) -> bool:

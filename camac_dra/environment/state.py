@@ -89,7 +89,8 @@ class EnvironmentState:
     """The state that agents, observers and heuristics may read before a decision.
 
     Each step creates a new instance that is never modified. You may keep it, and try other grants with
-    ``env.dynamics.settle(state.world, state.draw, grants)``.
+    ``env.dynamics.settle(state.world, state.draw, grants)``. For the exception, see
+    `Dynamics.settle_in_place`.
     """
 
     time: int  # step within the episode, the same in all environments

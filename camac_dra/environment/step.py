@@ -94,7 +94,7 @@ class Step:
     order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one
 
-    def simulate(self, requests: np.ndarray, repeats: int = 1) -> StepOutcome:
+    def simulate(self, requests: np.ndarray, repeats: int = 1, *, in_place: bool = False) -> StepOutcome:
         """Return the outcome that ``requests`` would have in this step, without side effects.
 
         Several alternatives can be tried in one call. To do so, stack ``repeats`` batches of requests along
@@ -103,6 +103,8 @@ class Step:
         If the agents trade in a market, ``requests`` holds bids, with shape (repeats * B, N, P, R). Clearing
         the market turns them into requests that always fit the capacities. The agents' agreement, a rule that
         normally reduces requests, is then skipped.
+
+        ``in_place`` lets the scenario overwrite its state, so that the step cannot be simulated again.
         """
         state = self.state
         world = state.world
@@ -123,5 +125,6 @@ class Step:
         else:
             agreed = requests if self.agree is None else self.agree(requests, repeats)
         resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)
-        settled = self.dynamics.settle(world, draw, resolution.grants)
+        settle = self.dynamics.settle_in_place if in_place else self.dynamics.settle
+        settled = settle(world, draw, resolution.grants)
         return StepOutcome(requests, agreed, resolution, *settled, paid)

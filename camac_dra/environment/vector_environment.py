@@ -179,6 +179,11 @@ class VectorEnvironment:
         present = self.state.offer.present
         return self._all_present if present is None else present
 
+    @property
+    def elapsed(self) -> int:
+        """The part of ``episode_length`` that has passed; see `Dynamics.elapsed`."""
+        return self.dynamics.elapsed(self.state.world, self.state.time)
+
     def requests_from_actions(self, actions: np.ndarray) -> np.ndarray:
         """Convert ``actions`` to requests (B, N, R) in the current state, ignoring absent agents.
 
@@ -405,7 +410,8 @@ class VectorEnvironment:
         state = self.state
         active = self.present
         step = self._current_step(self._rngs["mechanism"])
-        step_outcome = step.simulate(requests)
+        in_place = self.whole_episodes and self.rewarder.credit != "marginal"
+        step_outcome = step.simulate(requests, in_place=in_place)
         inputs = (state.price, step_outcome.resolution.grants, step_outcome.outcome)
         objective = self._reward_objective
         values = earned = self._objective.values(*inputs)
@@ -425,7 +431,8 @@ class VectorEnvironment:
         check_finite("reward", rewards, self.agent_ids, state, step_outcome.outcome)
         self._totals.reward += rewards.sum(axis=1)
         finished = self.whole_episodes and self.dynamics.is_finished(step_outcome.world)
-        truncated = finished or state.time + 1 >= self.episode_length
+        elapsed = self.dynamics.elapsed(step_outcome.world, state.time + 1)
+        truncated = finished or elapsed >= self.episode_length
         draw = self._tile(self.dynamics.draw(self._rngs["exogenous"], state.time + 1))
         self.state = build_state(
             self.dynamics, draw, state.time + 1, state.weights, step_outcome.world, step_outcome

@@ -19,6 +19,7 @@ from scipy.sparse.csgraph import connected_components
 from camac_dra.rllib.episodes import LOWER_BIDS, LacksEpisodeData, RowCount
 
 SCORES = "scores"  # column: the network's output at sampling time
+_MIN_SPREAD = 0.02  # of the mean over the problems; keeps rounding errors and trifles small
 
 
 class Bids(NamedTuple):
@@ -115,3 +116,9 @@ def rollout_advantages(rewards: np.ndarray, auctions: np.ndarray, rollouts: int,
     steps = np.minimum(np.arange(num_steps)[:, None], last_bid)
     returns = np.take_along_axis(returns, steps, axis=0).reshape(num_steps, rollouts, -1)
     return (returns - returns.mean(axis=1, keepdims=True)).reshape(rewards.shape)
+
+
+def scaled_by_problem(advantages: np.ndarray, rollouts: int) -> np.ndarray:
+    """Divide `rollout_advantages` (T, B) by the standard deviation of their problem's episode returns."""
+    spread = advantages[0].reshape(rollouts, -1).std(axis=0)
+    return advantages / np.tile(spread + (_MIN_SPREAD * spread.mean() or 1.0), rollouts)

@@ -23,7 +23,13 @@ from ray.rllib.utils.metrics import (
 
 from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.rllib.auction_episodes import AuctionEpisodes, Bids, conflict_columns, rollout_advantages
+from camac_dra.rllib.auction_episodes import (
+    AuctionEpisodes,
+    Bids,
+    conflict_columns,
+    rollout_advantages,
+    scaled_by_problem,
+)
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
@@ -86,17 +92,21 @@ class AuctionEnvRunner(ArrayEnvRunner):
         return core
 
     def _play(self, core: VectorEnvironment, explore: bool) -> AuctionEpisodes:
-        """Play one episode in every environment. It counts as its full length, even if it ends early."""
-        rewards = np.zeros((core.episode_length, self.num_envs))
+        """Play one episode in every environment. It always counts as ``episode_length`` steps."""
         steps: list[Bids] = []
+        rewards = []
         while not steps or core.state.time:  # the environment resets itself
-            step, rewards[len(steps)] = self._step(core, explore)
+            step, reward = self._step(core, explore)
+            rewards.append(reward)
             steps.append(step)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
-        advantages = rollout_advantages(rewards, bids.auction, self._rollouts, self.config.gamma)
-        by_agent = [advantages.size] * core.num_agents
-        self._log_step_counts(advantages.size, by_agent, {self._policy: sum(by_agent)})
-        return AuctionEpisodes(conflict_columns(bids, advantages), advantages.size, self._policy)
+        advantages = rollout_advantages(np.array(rewards), bids.auction, self._rollouts, self.config.gamma)
+        if core.dynamics.has_uneven_returns:
+            advantages = scaled_by_problem(advantages, self._rollouts)
+        num_steps = core.episode_length * self.num_envs
+        by_agent = [num_steps] * core.num_agents
+        self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
+        return AuctionEpisodes(conflict_columns(bids, advantages), num_steps, self._policy)
 
     def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray]:
         """Hold one step's auctions, and return the bids and the team's rewards (B,)."""

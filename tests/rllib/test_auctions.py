@@ -25,6 +25,7 @@ from camac_dra.rllib.auction_episodes import (
     Bids,
     conflict_columns,
     rollout_advantages,
+    scaled_by_problem,
 )
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.auctions import ConflictsToBatch
@@ -214,3 +215,10 @@ def test_settings_that_break_the_auction_are_refused(setting, value):
 def test_rllib_options_that_break_the_baseline_are_refused(options):
     with pytest.raises(ConfigurationError, match=next(iter(options))):
         configured(shop()).training(**options).validate()
+
+
+def test_problems_of_any_scale_get_advantages_of_about_one():
+    returns = np.array([[100.0, 10.0, 5.0, 300.0, 30.0, 5.0]])  # two rollouts of three problems
+    scaled = scaled_by_problem(rollout_advantages(returns, np.arange(6), 2, 1.0), 2)
+    np.testing.assert_allclose(scaled, [[-1, -1, 0, 1, 1, 0]], atol=0.1)
+    assert not scaled_by_problem(np.zeros((1, 6)), 2).any()

@@ -203,7 +203,7 @@ class SequentialEnvironment:
         """
         over = bool(dones.get("__all__", all(dones.get(agent, False) for agent in self.agent_ids)))
         core = self._env.core
-        out_of_time = self._time >= self._max_steps or core.state.time >= core.episode_length
+        out_of_time = self._time >= self._max_steps or core.elapsed >= core.episode_length
         terminated = np.zeros(len(self.agent_ids), bool)
         for index, agent in enumerate(self.agent_ids):
             if over or dones.get(agent, False):

@@ -57,7 +57,7 @@ def whole(
 
 def requesters(requests: FloatArray) -> tuple[np.ndarray, np.ndarray]:
     """Return the environment and the agent, (Q,) each, of every request (B, N, R) that is not all zero."""
-    totals = requests.reshape(-1, requests.shape[2]) @ np.ones(requests.shape[2])
+    totals = requests.reshape(-1, requests.shape[2]).dot(np.ones(requests.shape[2]))  # @ is slow if R is 1
     return np.divmod(np.flatnonzero(totals > 0.0), requests.shape[1])
 
 

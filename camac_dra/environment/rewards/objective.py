@@ -93,7 +93,7 @@ class Objective:
 
     def total(self, values: np.ndarray) -> np.ndarray:
         """Sum per-resource values (B, N, R) over the resources, and return the totals (B, N)."""
-        return values @ self._ones
+        return values @ self._ones if len(self._ones) > 1 else values[..., 0].copy()  # @ is slow if R is 1
 
     @cached_property
     def served_over_waiting(self) -> np.ndarray:

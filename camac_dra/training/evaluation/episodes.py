@@ -5,6 +5,7 @@ Axes, always in this order: M runs of one method, E episodes.
 
 from __future__ import annotations
 
+import itertools
 import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -231,9 +232,9 @@ def _play(
     """Play the running episodes to their end, and yield the finished share from time to time."""
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = StepBudget(math.ceil(env.episode_length / stride))
-    while True:
+    for milestone in itertools.count(stride, stride):
         with pace.step():
-            for _ in range(stride):
+            while env.elapsed < milestone:
                 before = env.state
                 result = env.step_requests(policy.requests(env))
                 if watch is not None:
@@ -244,7 +245,7 @@ def _play(
                 check_time_left()
                 if result.episodes:
                     return
-        yield env.state.time / env.episode_length
+        yield env.elapsed / env.episode_length
 
 
 def reference_points(

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from camac_dra.models.heuristics import make_heuristic
+from camac_dra.models.heuristics import heuristics_of, make_heuristic
 from camac_dra.training.evaluation.background.baseline_cache import Result, cache_file, load, store
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import (
@@ -63,6 +63,12 @@ def _cached(result: Result, file: Path | None, job: BaselineJob, config: Config)
     if file is not None and is_complete(result) and file == _cache_file(job, config):
         store(file, result)
     return result
+
+
+def is_wanted(job: BaselineJob, config: Config) -> bool:
+    """Return False for the validation of a heuristic without `Heuristic.has_validation_line`."""
+    heuristic = heuristics_of(config.environment.held_out()).get(job.name) if job.validation else None
+    return heuristic is None or heuristic.has_validation_line
 
 
 def is_cached(job: BaselineJob, config: Config) -> bool:

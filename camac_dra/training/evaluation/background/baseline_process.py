@@ -17,7 +17,13 @@ from dataclasses import dataclass
 from typing import Any
 
 from camac_dra.training.evaluation.background.baseline_cache import Result, problem_digest
-from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_complete, run_job
+from camac_dra.training.evaluation.background.baseline_jobs import (
+    OPTIMUM,
+    BaselineJob,
+    is_complete,
+    is_wanted,
+    run_job,
+)
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
@@ -160,6 +166,8 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
     results: dict[BaselineJob, Result] = {}
     with time_limit(request.config.training.evaluation_time_limit):
         for job in _work_order(request.jobs, results):
+            if not is_wanted(job, request.config):
+                continue
             send(_Progress(job))
             if (delivery := _attempt(job, request.config, log)) is not None:
                 results[job] = delivery.result

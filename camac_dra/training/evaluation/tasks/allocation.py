@@ -13,7 +13,7 @@ from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
-from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
+from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
@@ -233,9 +233,12 @@ class AllocationTask(Task):
         """Return the optimum, followed by the heuristics."""
         return [OPTIMUM, *map(BaselineJob, dict.fromkeys(heuristics))]
 
-    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float]:
+    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
         """Evaluate the heuristic called ``name`` on the validation episodes."""
-        result = baseline_result(BaselineJob(name, validation=True), self.config, background)
+        job = BaselineJob(name, validation=True)
+        if not is_wanted(job, self.config):
+            return None
+        result = baseline_result(job, self.config, background)
         assert isinstance(result, EvaluationResult)
         return {**result.means(), "score": self._checkpoint_score(result)}
 
