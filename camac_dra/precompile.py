@@ -8,6 +8,7 @@ from multiprocessing import get_context
 import numpy as np
 
 from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
+from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, LocalSearch
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.holding.jobs import job_records
 from camac_dra.holding.prices import HORIZON
@@ -29,15 +30,25 @@ def _compile_job_shop() -> None:
     env.step_requests(env.state.offer.most)
 
 
+def _compile_order_book() -> None:
+    env = VectorEnvironment(build_config("order_book").environment)
+    env.reset()
+    for policy in (Expert(), LocalSearch()):
+        policy.begin(env)
+        env.step_requests(policy.requests(env))
+
+
 def main() -> None:
     """Compile the loops in two processes."""
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         forecasts = pool.submit(_compile_forecasts)
+        order_book = pool.submit(_compile_order_book)
         precompile()
         job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
         replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
         _compile_job_shop()
         forecasts.result()
+        order_book.result()
 
 
 if __name__ == "__main__":

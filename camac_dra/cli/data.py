@@ -153,7 +153,7 @@ def check_output_files(config: Config, schedule: str | None, json: str | None) -
     if schedule is not None:
         if not dynamics_class(config.environment).makes_schedules:
             raise ConfigurationError(
-                "--schedule: this problem makes no schedules. It needs --config job_shop"
+                "--schedule: this problem makes no schedules. It needs --config job_shop or order_book"
             )
         check_schedule_path(schedule, in_use)
         in_use.append(schedule)

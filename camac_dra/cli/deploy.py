@@ -238,7 +238,8 @@ def save_schedule(schedule: Schedule, rule: str | None, path: StrPath) -> str:
 
     policy = rule or JointPolicy.name
     write_schedules(path, {policy: [schedule]}, gantt_chart({policy: schedule}))
-    return f"Schedule:    {path} ({schedule.shop.name}, makespan {schedule.makespan:.10g})"
+    outcome = ", ".join(f"{label} {text}" for label, text in schedule.outcome().items())
+    return f"Schedule:    {path} ({schedule.shop.name}, {outcome})"
 
 
 def format_learned_line(deployed: Deployed) -> str:

@@ -69,3 +69,6 @@ def with_metric_score(metrics: Mapping[str, float], problem: EnvironmentConfig) 
     """Return an evaluation's mean ``metrics``, with `METRIC_SCORE` if one of them decides."""
     metric = ScoreMetric.of(problem)
     return {**metrics, **({METRIC_SCORE: metric.sign * metrics[INFO + metric.key]} if metric else {})}
+
+
+TARDINESS = ScoreMetric("tardiness", "min")

@@ -34,6 +34,11 @@ def inlined(function: Function) -> Function:
     return cast(Function, CompiledFunction(function, forceinline=True, _nrt=False))
 
 
+def subroutine(function: Function) -> Function:
+    """Like `inlined`, but as a real call. That shortens the compilation of a large helper's callers."""
+    return cast(Function, CompiledFunction(function, _nrt=False))
+
+
 def dense(values: np.ndarray, dtype: type = np.float64) -> np.ndarray:
     """Return a writable array in C order, copied if necessary, so that a compiled function gets one type."""
     is_ready = values.flags.carray and values.dtype == dtype

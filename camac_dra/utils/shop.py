@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Hashable
 from dataclasses import dataclass, replace
+from functools import cached_property
 from itertools import compress
 
 import numpy as np
@@ -38,10 +39,10 @@ class Shop:
     setup: np.ndarray | None = None  # (O,) paid unless the machine's last operation had the same family
     family: np.ndarray | None = None  # (O,) codes from 0, or `NO_FAMILY`
     release: np.ndarray | None = None  # (N,) when an order becomes known and may start, zero or more
-    due: np.ndarray | None = None  # (N,) infinite for an order without one, but not for all
+    due: np.ndarray | None = None  # (N,) infinite for an order without one
     weight: np.ndarray | None = None  # (N,) the cost per unit of tardiness, zero or more
 
-    @property
+    @cached_property
     def operation(self) -> np.ndarray:
         """The index (O,) of each option's operation."""
         if self.step is None:
@@ -49,7 +50,7 @@ class Shop:
         is_new = (self.order[1:] != self.order[:-1]) | (self.step[1:] != self.step[:-1])
         return np.append(0, is_new.cumsum())
 
-    @property
+    @cached_property
     def first_option(self) -> np.ndarray:
         """The index (J,) of each operation's first option."""
         operation = self.operation
@@ -147,6 +148,21 @@ class Schedule:
     def weighted_tardiness(self) -> float:
         """The sum of the orders' tardiness times their weights."""
         return float(self.tardiness.sum() if self.shop.weight is None else self.tardiness @ self.shop.weight)
+
+    def outcome(self) -> dict[str, str]:
+        """Return the objective, and the late orders if there are due dates, as texts by their labels."""
+        if self.shop.due is None:
+            return {"makespan": f"{self.makespan:.10g}"}
+        return {
+            "tardiness": f"{self.weighted_tardiness:.8g}",
+            "late orders": f"{np.count_nonzero(self.tardiness):,} of {len(self.shop.orders):,}",
+        }
+
+    def headline(self) -> str:
+        """Return the words that follow the shop's name in a heading."""
+        if self.shop.due is None:
+            return f"is done at {self.makespan:.10g}"
+        return f"has {self.outcome()['late orders']} orders late"
 
 
 def tardiness(completion: np.ndarray, due: np.ndarray | float) -> np.ndarray:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
@@ -110,13 +111,13 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
-    steps = _deployed_problem(config).max_episode_length if request.steps is None else request.steps
     if (scope := task_for(config).describe_deployment()) is not None:
         say(scope)
     notes = data_notes(config.environment.held_out())  # now, since the file may change during the run
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
+        steps = request.steps or _episode_steps(config, plant)
         # Created after validation, so that a rejected deployment leaves no files behind.
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
         learning = None
@@ -144,7 +145,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
-            _make_decisions(deployment, request, steps, stop, say)
+            _make_decisions(deployment, steps, stop, say)
         except PlantError as error:
             failures.append(error)
         summary = deployment.summary()
@@ -217,14 +218,20 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             )
 
 
+def _episode_steps(config: Config, plant: Plant) -> int | None:
+    """Return the decisions of one episode, or None for a shop, where they depend on the bids."""
+    return None if plant.env.dynamics.makes_schedules else _deployed_problem(config).max_episode_length
+
+
 def _make_decisions(
-    deployment: Deployment, request: Request, steps: int, stop: StopRequest, say: Callable[[str], None]
+    deployment: Deployment, steps: int | None, stop: StopRequest, say: Callable[[str], None]
 ) -> None:
-    """Make up to ``steps`` decisions. Unless the request sets their number, a finished shop ends them."""
-    env = deployment.plant.env
-    ends_early = request.steps is None and env.dynamics.makes_schedules
-    say(f"Making {'at most ' * ends_early}{steps} decision{'s' * (steps > 1)}")
-    deployment.run(steps, lambda: bool(stop or (ends_early and env.schedules)))
+    if steps is None:
+        say("Making decisions until the shop is done")
+        deployment.run(sys.maxsize, lambda: bool(stop or deployment.plant.env.schedules))
+    else:
+        say(f"Making {steps} decision{'s' * (steps > 1)}")
+        deployment.run(steps, lambda: bool(stop))
 
 
 def _learning_result(store: LearningStore) -> LearningResult:

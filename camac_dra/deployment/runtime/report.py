@@ -89,7 +89,7 @@ class Deployed:
         if self.schedule is None:
             return lines
         runtime = {label: text for label, text in lines.items() if label not in _ALLOCATION_LINES}
-        return {"Makespan": f"{self.schedule.makespan:.10g}", **runtime}
+        return {label.capitalize(): text for label, text in self.schedule.outcome().items()} | runtime
 
     def problem_lines(self) -> list[str]:
         """Return each error from the agents or the plant, with its count."""
@@ -136,7 +136,7 @@ class Deployed:
             facts.append((conflicts, "of decisions had requests above the capacity"))
             sections = self._resource_sections()
         else:
-            answer = f"The shop {self.schedule.shop.name} is done at {lines['Makespan']}."
+            answer = f"The shop {self.schedule.shop.name} {self.schedule.headline()}."
             sections = [PageSection("The schedule", gantt=gantt_chart({"deployed": self.schedule}))]
         facts.append((f"{summary.over_capacity}", "decisions had grants above the capacity"))
         sections.append(PageSection("All metrics", table=self.metrics_table()))

@@ -23,13 +23,13 @@ class Reporter:
     def __init__(
         self,
         say: Callable[[str], None],
-        steps: int,
+        steps: int | None,
         learning: LearningStore | None,
         writer: EventWriter | None,
     ) -> None:
         self.figures: deque[Mapping[str, float]] = deque(maxlen=_MAX_PLOTTED_DECISIONS)
         self._say = say
-        self._steps = steps
+        self._of_total = "" if steps is None else f" of {steps}"
         self._learning = learning
         self._writer = writer
         self._last_line = time.monotonic()
@@ -41,7 +41,7 @@ class Reporter:
         )
         if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
             self._last_line = time.monotonic()
-            self._say(f"{step + 1} of {self._steps} decisions: {self._format_progress(metrics)}")
+            self._say(f"{step + 1}{self._of_total} decisions: {self._format_progress(metrics)}")
         if self._writer is not None:
             self._writer.add_scalars(metrics, step)
 

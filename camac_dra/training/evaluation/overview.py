@@ -31,6 +31,7 @@ GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
 _TAGS = {
     "gap": f"{GROUP}/0_gap",
+    "tardiness": f"{GROUP}/0_tardiness",
     "score": f"{GROUP}/1_score",
     "cost": f"{GROUP}/2_cost",
     "lost_share": f"{GROUP}/3_lost_share",

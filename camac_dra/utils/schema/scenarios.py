@@ -43,6 +43,9 @@ KINDS = {
         "camac_dra.environment.scenarios.manufacturing.Manufacturing", _FULL_REQUESTS | _AUCTION
     ),
     "job_shop": ScenarioSpec("camac_dra.environment.scenarios.job_shop.dynamics.JobShop", _AUCTION),
+    "order_book": ScenarioSpec(
+        "camac_dra.environment.scenarios.job_shop.order_book.dynamics.OrderBook", _AUCTION
+    ),
     "supply_chain": ScenarioSpec(
         "camac_dra.environment.scenarios.supply_chain.SupplyChain",
         _FULL_REQUESTS | {"holding_cost": 1.0, "loss_cost": 0.0},  # its costs are in money

@@ -1,59 +1,48 @@
 """A job shop of any size, in which orders bid for machines to minimise the makespan.
 
-An idle machine is auctioned if orders compete for it. `events` describes the state and the clock.
+An idle machine is auctioned if orders compete for it; see `auctions`. `events` describes the state.
 
 Axes: B environments, N orders, M machines.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Sequence
+from dataclasses import replace
 from typing import Any, ClassVar
 
 import numpy as np
 
-from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
+from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop import events
+from camac_dra.environment.scenarios.job_shop.auctions import run_to_next_auction
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
 from camac_dra.environment.scenarios.job_shop.instances import (
     Settings,
-    batches_of,
     machine_names,
-    random_shop,
-    with_bottleneck,
 )
 from camac_dra.environment.scenarios.job_shop.outlook import ShopView
+from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
-from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.algorithms import AUCTION_RULES
 from camac_dra.utils.schema.base import Section
-from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop
 
 
-class JobShop(Dynamics):
+class JobShop(ShopScenario):
     """One agent per order and one resource per machine; the shops decide how many there are."""
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
     num_features = len(FEATURES)
-    makes_schedules = True
     closing_advice = (
         "Next, schedule your own orders (a table of order,machine,time)",
         "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
     )
-
-    @classmethod
-    def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
-        """Rank policies by their makespans' gap."""
-        return GAP
 
     @classmethod
     def data_sizes(cls, problem: EnvironmentConfig) -> dict[str, Any]:
@@ -72,17 +61,6 @@ class JobShop(Dynamics):
             "resource_limits": dict.fromkeys(shops[0].machines if is_named else machine_names(machines), 1.0),
             "max_episode_length": operations,
         }
-
-    @classmethod
-    def evaluation_batches(
-        cls, problem: EnvironmentConfig, num_episodes: int
-    ) -> list[tuple[EnvironmentConfig, int]]:
-        """Play each of a file's first ``num_episodes`` shops once."""
-        batches = []
-        for shops in batches_of(cls.options_of(problem).read()[:num_episodes]):
-            options = {**problem.dynamics.options, "instances": [shop.name for shop in shops]}
-            batches.append((problem.with_value("dynamics.options", options), len(shops)))
-        return batches or super().evaluation_batches(problem, num_episodes)
 
     @classmethod
     def data_options(cls, path: str) -> tuple[dict[str, Any], int]:
@@ -104,56 +82,19 @@ class JobShop(Dynamics):
         """Return the options of random shops, if a file replaces them."""
         return () if cls.options_of(problem).orders is None else ("shapes", "bottleneck_share")
 
-    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the orders, if a file is given; see `Settings.read`."""
-        super().__init__(problem, constraints, num_envs)
-        problem.must_have("in a job shop", holding_cost=0.0, **AUCTION_RULES)
-        if problem.constraints != ConstraintsConfig():
-            raise ConfigurationError(
-                "environment.constraints: must be empty in a job shop, where all orders share every machine"
-            )
-        self._file = self.settings.read()
-        self._shops: list[Shop] = []  # of the running episodes
-        self._min_bidders = 2
-
-    def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start shops of the file, or random ones of each shape in turn."""
-        self._min_bidders = 2
-        self._shops = []
-        real_times = []
-        for shop in self._next_shops(rng, episode):
-            self._shops.append(shop)
-            real_times.append(events.draw_real_times(shop.time, self.settings.sigma, rng))
-        floor = events.open_floor(self._shops, real_times, self.num_agents, self.num_resources)
+    def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
+        shops, real_times = self.settings.draw(self._file, numbers, rng)
+        floor = events.open_floor(shops, real_times, self.settings.sigma, self.num_agents, self.num_resources)
         operation_counts = np.zeros((self.num_envs, self.num_agents, self.num_resources))
-        for counts, shop in zip(operation_counts, self._shops, strict=True):
+        for counts, shop in zip(operation_counts, shops, strict=True):
             np.add.at(counts, (shop.order, shop.machine), 1.0)
         mean = floor["mean"][:, None, None]
-        return floor | {
-            "best": np.array([shop.reference for shop in self._shops]),
+        return shops, floor | {
+            "bidding": floor["length"] > 0,
             "relative_times": floor["times"] / mean,
             "relative_work": floor["work"] / mean,
             "operation_counts": operation_counts,  # (B, N, M)
         }
-
-    def _next_shops(self, rng: np.random.Generator, episode: int) -> Iterator[Shop]:
-        """Return the shops lazily, since a random shop and its real times are drawn in turn."""
-        if self._file:
-            return (self._file[index] for index in self.choose_instances(len(self._file), rng, episode))
-        first = episode * self.num_envs
-        return (self._random_shop(first + index, rng) for index in range(self.num_envs))
-
-    def _random_shop(self, number: int, rng: np.random.Generator) -> Shop:
-        orders, machines = self.settings.shapes[number % len(self.settings.shapes)]
-        shop = random_shop(f"random_{number}", orders, machines, rng)
-        return with_bottleneck(shop, rng) if rng.random() < self.settings.bottleneck_share else shop
-
-    def auction_lone_orders(self) -> None:
-        """Until the next reset, make an order without a rival bid too, so that a planner can hold it back."""
-        self._min_bidders = 1
-
-    def draw(self, rng: np.random.Generator, time: int) -> None:
-        """Return None: the real times are drawn at reset."""
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
@@ -170,7 +111,7 @@ class JobShop(Dynamics):
         when the shop is done, so that every decision's return depends on the makespan alone.
         """
         winners = world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT)
-        after = events.run_to_next_auction(world, winners, self.settings.sigma, self._min_bidders)
+        after = run_to_next_auction(world, winners, min_bidders=1 if self._is_planned else 2)
         finished = np.flatnonzero(world["bidding"].any(axis=1) & ~after["bidding"].any(axis=1))
         nothing = np.zeros(grants.shape)
         if not len(finished):
@@ -190,18 +131,9 @@ class JobShop(Dynamics):
         """Return whether every shop is done."""
         return not world["bidding"].any()
 
-    def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the makespan, and its relative excess over `Shop.reference`."""
-        return {"makespan": world["clock"], "gap": world["clock"] / world["best"] - 1.0}
-
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the real start and end of every operation."""
-        schedules = []
-        for index, shop in enumerate(self._shops):
-            cells = index, shop.order, shop.position
-            start = world["starts"][cells]
-            schedules.append(Schedule(shop, np.column_stack([start, start + world["real_times"][cells]])))
-        return tuple(schedules)
+        return tuple(replace(schedule, chosen=None) for schedule in super().schedules(world))
 
 
 def _view(floor: World) -> ShopView:

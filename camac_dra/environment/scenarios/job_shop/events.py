@@ -1,10 +1,11 @@
-"""Auctions, reservations and uncertain times on the `shop_floor`.
+"""The clock of the `shop_floor`: releases, a choice of machines, set-ups and uncertain times.
 
-The clock runs from one auction to the next. Every step ends at least one operation, so a shop needs at most
-one step per operation. The floor's ``times`` are the planned ones, and its ``ready`` and ``free`` are
-expectations. `_Floor` lists its further entries.
+Both the job shop and the order book run on this floor; they differ in how they auction its machines. Its
+``times`` are the planned ones, and its ``ready`` and ``free`` are expectations. `Floor` lists its further
+entries. If an operation has several options, ``times`` holds their mean, weighted by `_OPTION`'s share, and
+``route`` the first one's machine.
 
-Axes: B environments, N orders, L operations per order, M machines.
+Axes: B environments, N orders, L operations per order, M machines, O options.
 """
 
 from __future__ import annotations
@@ -17,18 +18,30 @@ import numpy as np
 
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios import shop_floor
-from camac_dra.environment.scenarios.job_shop.outlook import ROUNDING
 from camac_dra.utils.compilation import compiled, inlined
-from camac_dra.utils.shop import Shop
+from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 
 IDLE = -1
-_SIMULTANEOUS = 1e-9  # in mean operation times; closer ends differ only by rounding
-_AUCTION = np.dtype([("earliest_end", np.float64), ("num_waiting", np.int64), ("num_bidders", np.int64)])
+_SIMULTANEOUS = 1e-9  # in mean operation times; closer events differ only by rounding
+_SHARE_EXPONENT = 3  # an option that takes twice as long is expected to run an eighth as often
+_OPTION = np.dtype(
+    [
+        ("machine", np.uint32),
+        ("family", np.int32),
+        ("time", np.float64),
+        ("setup", np.float64),
+        ("share", np.float64),  # an estimate of the probability that this option runs
+        ("load", np.float64),  # that share of its time and of half its set-up
+    ]
+)
 _begin_operation = inlined(shop_floor.begin_operations)
 
 
-class _Floor(NamedTuple):
-    """A floor's entries, for compiled code. Those without a comment are the `shop_floor`'s."""
+class Floor(NamedTuple):
+    """A floor's entries, for compiled code. Those without a comment are the `shop_floor`'s.
+
+    A policy may read neither the ``real_`` entries nor those of an order that has not been released.
+    """
 
     times: np.ndarray
     route: np.ndarray
@@ -44,162 +57,262 @@ class _Floor(NamedTuple):
     clock: np.ndarray
     length: np.ndarray  # (B, N) the number of operations
     mean: np.ndarray  # (B,) the mean planned time of an operation
-    starts: np.ndarray  # (B, N, L + 1) the start times of the operations that have begun
+    sigma: np.ndarray  # (B,) the uncertainty of the times
+    options: Any  # (B, O) of `_OPTION`
+    first_option: np.ndarray  # (B, N, L + 1) an operation's options end where the next one's begin
+    release: np.ndarray  # (B, N) infinite for padding
+    arrivals: np.ndarray  # (B, N) the orders by release
+    num_released: np.ndarray  # (B,)
+    open: np.ndarray  # (B, N) begins with the released orders that have an operation to start
+    num_open: np.ndarray  # (B,)
     running: np.ndarray  # (B, N) whether an order is being processed
-    bidding: np.ndarray  # (B, N) whether it may bid for its next machine; all False once the shop is done
+    current: np.ndarray  # (B, N) the option that it started last
     holder: np.ndarray  # (B, M) the order that a machine processes or waits for, or `IDLE`
-    real_times: np.ndarray  # (B, N, L + 1) the truth, which no policy may read
-    real_ready: np.ndarray  # (B, N) likewise
+    family: np.ndarray  # (B, M) that of a machine's last operation
+    changed: np.ndarray  # (B, M) set when a machine becomes free, or an order joins its queue
+    starts: np.ndarray  # (B, N, L + 1) the start times of the operations that have begun
+    chosen: np.ndarray  # (B, O) whether an option has begun
+    paid_setup: np.ndarray  # (B, O) whether it began with its set-up
+    real_times: np.ndarray  # (B, O)
+    real_ready: np.ndarray  # (B, N)
+
+    @classmethod
+    def of(cls, world: World) -> Floor:
+        """Return the floor that shares its arrays with ``world``."""
+        return cls._make(map(world.__getitem__, cls._fields))
 
 
-_CHANGING = (*shop_floor.CHANGED_BY_START, "clock", "starts", "running", "bidding", "holder", "real_ready")
+_CHANGING = (
+    *shop_floor.CHANGED_BY_START,
+    *("clock", "num_released", "open", "num_open", "running", "current", "holder", "family", "changed"),
+    *("starts", "chosen", "paid_setup", "real_ready"),
+)
+
+
+def copied(world: World, *names: str) -> World:
+    """Return ``world`` with copies of the entries that events change, and of those in ``names``."""
+    return world | {name: world[name].copy() for name in (*_CHANGING, *names)}
 
 
 def open_floor(
-    shops: Sequence[Shop], real_times: Sequence[np.ndarray], num_orders: int, num_machines: int
+    shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: float, num_orders: int, num_machines: int
 ) -> World:
-    """Return the initial floor of B ``shops``, padded to a common size. Every order bids."""
+    """Return the floor of B ``shops`` at their first releases, padded to a common size."""
+    world = _routes(shops, num_orders, num_machines)
+    by_order, by_machine, by_option = (world[name].shape for name in ("ready", "free", "options"))
+    releases = [np.zeros(len(shop.orders)) if shop.release is None else shop.release for shop in shops]
+    release = padded(releases, num_orders, np.inf)
+    world |= {
+        "mean": np.array([shop.time.mean() for shop in shops]),
+        "sigma": np.full(len(shops), sigma, float),
+        "release": release,
+        "arrivals": release.argsort(axis=1, kind="stable"),
+        "num_released": np.zeros(len(shops), np.int64),
+        "open": np.zeros(by_order, np.int64),
+        "num_open": np.zeros(len(shops), np.int64),
+        "running": np.zeros(by_order, bool),
+        "current": np.zeros(by_order, np.int64),
+        "holder": np.full(by_machine, IDLE),
+        "family": np.full(by_machine, NO_FAMILY),
+        "changed": np.zeros(by_machine, bool),
+        "starts": np.zeros(world["times"].shape),
+        "chosen": np.zeros(by_option, bool),
+        "paid_setup": np.zeros(by_option, bool),
+        "real_times": padded(real_times, by_option[1], 0.0),
+        "real_ready": np.zeros(by_order),
+    }
+    _advance_all(Floor.of(world))
+    return world
+
+
+def padded(rows: Sequence[np.ndarray], width: int, fill: float) -> np.ndarray:
+    """Stack B ``rows`` of different lengths into a table (B, width) of floats."""
+    table = np.full((len(rows), width), fill, float)
+    for line, row in zip(table, rows, strict=True):
+        line[: len(row)] = row
+    return table
+
+
+def _routes(shops: Sequence[Shop], num_orders: int, num_machines: int) -> World:
+    """Return the initial `shop_floor`, with the operations' options."""
     positions = [shop.position for shop in shops]
     size = (len(shops), num_orders, 1 + max(position.max() for position in positions))
-    times, real = np.zeros((2, *size))
-    route = np.zeros(size, np.int64)
+    times = np.zeros(size)
+    route, counts = np.zeros((2, *size), np.int64)
+    options = np.zeros((len(shops), max(len(shop.time) for shop in shops)), _OPTION)
     for index, shop in enumerate(shops):
-        cells = index, shop.order, positions[index]
-        times[cells] = shop.time
-        real[cells] = real_times[index]
-        route[cells] = shop.machine
-    floor = shop_floor.initial_floor(times, route, num_machines)
-    length = np.array([np.bincount(shop.order, minlength=num_orders) for shop in shops])
-    return floor | {
-        "length": length,
-        "mean": np.array([shop.time.mean() for shop in shops]),
-        "starts": np.zeros(floor["times"].shape),
-        "running": np.zeros(size[:2], bool),
-        "bidding": length > 0,
-        "holder": np.full(floor["free"].shape, IDLE),
-        "real_times": shop_floor.pad_operations(real),
-        "real_ready": np.zeros(size[:2]),
+        own, first = options[index, : len(shop.time)], shop.first_option
+        _fill_options(own, shop)
+        cells = index, shop.order[first], positions[index][first]
+        times[cells] = np.add.reduceat(own["load"], first)
+        route[cells] = shop.machine[first]
+        counts[cells] = np.bincount(shop.operation)
+    counts = shop_floor.pad_operations(counts)
+    return shop_floor.initial_floor(times, route, num_machines) | {
+        "length": np.count_nonzero(counts, axis=2),
+        "options": options,
+        "first_option": counts.reshape(len(shops), -1).cumsum(axis=1).reshape(counts.shape) - counts,
     }
 
 
-def run_to_next_auction(floor: World, winners: np.ndarray, sigma: float, min_bidders: int) -> World:
-    """Give the ``winners`` (B, N) their machines, and return the floor at the next auction, or at the end.
+def _fill_options(options: np.ndarray, shop: Shop) -> None:
+    options["machine"] = shop.machine
+    options["family"] = NO_FAMILY if shop.family is None else shop.family
+    options["time"] = shop.time
+    options["setup"] = 0.0 if shop.setup is None else shop.setup
+    options["share"], options["load"] = expected_loads(shop)
 
-    With ``min_bidders`` 2, an order without a rival starts at once; with 1, it has to bid. The winners must
-    be bidders, at most one per machine. Even without any, the shop advances.
-    """
-    floor = floor | {name: floor[name].copy() for name in _CHANGING}
-    auctions = np.empty(floor["free"].shape[1], _AUCTION)
-    _run_shops(_Floor(*(floor[name] for name in _Floor._fields)), winners, auctions, sigma, min_bidders)
-    return floor
+
+def expected_loads(shop: Shop) -> tuple[np.ndarray, np.ndarray]:
+    """Return `_OPTION`'s ``share`` and ``load``, (O,) each."""
+    operation = shop.operation
+    duration = shop.time if shop.setup is None else shop.time + shop.setup / 2.0
+    shortest = np.minimum.reduceat(duration, shop.first_option)[operation]
+    odds = np.divide(shortest, duration, out=np.ones(len(duration)), where=duration > 0.0) ** _SHARE_EXPONENT
+    share = odds / np.bincount(operation, odds)[operation]
+    return share, share * duration
+
+
+def schedule_of(world: World, env: int, shop: Shop) -> Schedule:
+    """Return the real starts and ends in a finished environment, which has played ``shop``."""
+    chosen = np.flatnonzero(world["chosen"][env])
+    start = world["starts"][env, shop.order[chosen], shop.position[chosen]]
+    setup = world["options"]["setup"][env, chosen] * world["paid_setup"][env, chosen]
+    return Schedule(shop, np.column_stack([start, start + setup + world["real_times"][env, chosen]]), chosen)
+
+
+@inlined
+def options_of(floor: Floor, env: int, order: int, step: int) -> range:
+    """Return the options of the operation at a position on an order's route."""
+    return range(floor.first_option[env, order, step], floor.first_option[env, order, step + 1])
+
+
+@inlined
+def next_options(floor: Floor, env: int, order: int) -> range:
+    """Return the options of an open order's next operation."""
+    return options_of(floor, env, order, floor.begun[env, order])
+
+
+@inlined
+def setup_after(option: Any, family: int) -> float:
+    """Return an option's set-up time on a machine whose last operation had this ``family``."""
+    return 0.0 if option.family == family != NO_FAMILY else option.setup
+
+
+@inlined
+def start_operation(floor: Floor, env: int, order: int, index: int) -> None:
+    """Start a waiting order's next operation by the option ``index``, whose machine must be idle."""
+    option = floor.options[env, index]
+    setup = setup_after(option, floor.family[env, option.machine])
+    _reroute(floor, env, order, option.machine, setup + option.time)
+    floor.starts[env, order, floor.begun[env, order]] = floor.clock[env]
+    floor.chosen[env, index] = True
+    floor.paid_setup[env, index] = setup > 0.0
+    floor.real_ready[env, order] = floor.clock[env] + setup + floor.real_times[env, index]
+    floor.running[env, order] = True
+    floor.current[env, order] = index
+    floor.holder[env, option.machine] = order
+    floor.family[env, option.machine] = option.family
+    _begin_operation(floor, env, order)
+    if floor.begun[env, order] == floor.length[env, order]:
+        _close_order(floor, env, order)
+
+
+@inlined
+def _reroute(floor: Floor, env: int, order: int, machine: int, time: float) -> None:
+    """Give an order's next operation its final machine and planned time."""
+    if machine != floor.machine[env, order] or time != floor.time[env, order]:
+        floor.load[env, floor.machine[env, order]] -= floor.time[env, order]
+        floor.load[env, machine] += time
+        floor.machine[env, order] = machine
+        floor.time[env, order] = time
+
+
+@inlined
+def _close_order(floor: Floor, env: int, order: int) -> None:
+    count = 0
+    for other in floor.open[env, : floor.num_open[env]]:
+        floor.open[env, count] = other
+        count += other != order
+    floor.num_open[env] = count
 
 
 @compiled
-def _run_shops(floor: _Floor, winners: np.ndarray, auctions: Any, sigma: float, min_bidders: int) -> None:
+def _advance_all(floor: Floor) -> None:
     for env in range(len(floor.clock)):
-        _assign_machines(floor, env, winners[env])
-        while _end_next_operations(floor, env):
-            _update_expectations(floor, env, sigma)
-            if _open_auctions(floor, env, auctions, min_bidders):
-                break
+        advance(floor, env)
 
 
 @inlined
-def _assign_machines(floor: _Floor, env: int, winners: np.ndarray) -> None:
-    """Start the winners, or let their machines wait for them. If nothing runs, the first bidder starts."""
-    is_stalled = True
-    for order in range(len(winners)):
-        if winners[order] and floor.running[env, order]:
-            floor.holder[env, floor.machine[env, order]] = order
-        elif winners[order]:
-            _start(floor, env, order)
-        is_stalled &= not floor.running[env, order]
-    for order in range(len(winners)):
-        if is_stalled and floor.bidding[env, order]:
-            _start(floor, env, order)
-            break
-
-
-@inlined
-def _start(floor: _Floor, env: int, order: int) -> None:
-    operation = env, order, floor.begun[env, order]
-    floor.starts[operation] = floor.clock[env]
-    floor.real_ready[env, order] = floor.clock[env] + floor.real_times[operation]
-    floor.running[env, order] = True
-    floor.holder[env, floor.machine[env, order]] = order
-    _begin_operation(floor, env, order)
-
-
-@inlined
-def _end_next_operations(floor: _Floor, env: int) -> bool:
-    """End one shop's earliest operations, and release their machines. Return False if none was running."""
-    running, ends, holder = floor.running[env], floor.real_ready[env], floor.holder[env]
-    earliest = np.inf
-    for order in holder:
+def advance(floor: Floor, env: int) -> bool:
+    """Move one shop's clock to its next releases and ends of operations. Return False if there are none."""
+    earliest = _next_release(floor, env)
+    for order in floor.holder[env]:
         if order != IDLE:
-            earliest = min(earliest, ends[order])
-    for machine, order in enumerate(holder):
-        if order != IDLE and ends[order] <= earliest + _SIMULTANEOUS * floor.mean[env]:
-            running[order] = False
-            holder[machine] = IDLE
-            floor.ready[env, order] = ends[order]
-            floor.clock[env] = max(floor.clock[env], ends[order])
-    return earliest < np.inf
+            earliest = min(earliest, floor.real_ready[env, order])
+    if earliest == np.inf:
+        return False
+    until = earliest + _SIMULTANEOUS * floor.mean[env]
+    _release_orders(floor, env, until)
+    _end_operations(floor, env, until)
+    _update_expectations(floor, env)
+    return True
 
 
 @inlined
-def _update_expectations(floor: _Floor, env: int, sigma: float) -> None:
+def _next_release(floor: Floor, env: int) -> float:
+    count = floor.num_released[env]
+    return floor.release[env, floor.arrivals[env, count]] if count < floor.arrivals.shape[1] else np.inf
+
+
+@inlined
+def _release_orders(floor: Floor, env: int, until: float) -> None:
+    while _next_release(floor, env) <= until:
+        order = floor.arrivals[env, floor.num_released[env]]
+        floor.num_released[env] += 1
+        floor.open[env, floor.num_open[env]] = order
+        floor.num_open[env] += 1
+        _make_ready(floor, env, order, floor.release[env, order])
+
+
+@inlined
+def _end_operations(floor: Floor, env: int, until: float) -> None:
+    for machine, order in enumerate(floor.holder[env]):
+        if order != IDLE and floor.real_ready[env, order] <= until:
+            floor.running[env, order] = False
+            floor.holder[env, machine] = IDLE
+            floor.changed[env, machine] = True
+            _make_ready(floor, env, order, floor.real_ready[env, order])
+
+
+@inlined
+def _make_ready(floor: Floor, env: int, order: int, time: float) -> None:
+    floor.ready[env, order] = time
+    floor.clock[env] = max(floor.clock[env], time)
+    if floor.begun[env, order] < floor.length[env, order]:
+        mark_queues(floor, env, order)
+
+
+@inlined
+def mark_queues(floor: Floor, env: int, order: int) -> None:
+    """Mark the machines that can do an open order's next operation as ``changed``."""
+    for index in next_options(floor, env, order):
+        floor.changed[env, floor.options[env, index].machine] = True
+
+
+@inlined
+def _update_expectations(floor: Floor, env: int) -> None:
     clock = floor.clock[env]
     for machine, order in enumerate(floor.holder[env]):
         if order == IDLE:
             floor.free[env, machine] = clock
         else:
-            operation = env, order, floor.begun[env, order] - 1
-            start = floor.starts[operation]
-            end = start + expected_time(floor.times[operation], clock - start, sigma)
+            index = floor.current[env, order]
+            option = floor.options[env, index]
+            setup = option.setup * floor.paid_setup[env, index]
+            start = floor.starts[env, order, floor.begun[env, order] - 1] + setup
+            end = start + expected_time(option.time, max(clock - start, 0.0), floor.sigma[env])
             floor.free[env, machine] = floor.ready[env, order] = end
-
-
-@inlined
-def _open_auctions(floor: _Floor, env: int, auctions: Any, min_bidders: int) -> bool:
-    """Start the orders that need no auction, and return whether any bidders are left."""
-    while _mark_bidders(floor, env, auctions):
-        has_started = False
-        for order, machine in enumerate(floor.machine[env]):
-            if floor.bidding[env, order] and auctions[machine].num_bidders < min_bidders:
-                _start(floor, env, order)
-                has_started = True
-        if not has_started:  # else those orders may now bid for their following machines
-            return True
-    return False
-
-
-@inlined
-def _mark_bidders(floor: _Floor, env: int, auctions: Any) -> bool:
-    """Set ``bidding`` and the ``auctions`` (M,), and return whether there is a bidder.
-
-    The bidders for an idle machine with a queue are the orders that arrive before any could have left it.
-    """
-    bidding, running, ready = floor.bidding[env], floor.running[env], floor.ready[env]
-    for auction in auctions:
-        auction.earliest_end = np.inf
-        auction.num_waiting = auction.num_bidders = 0
-    for order, machine in enumerate(floor.machine[env]):
-        is_unfinished = floor.begun[env, order] < floor.length[env, order]
-        bidding[order] = is_unfinished and floor.holder[env, machine] == IDLE
-        if bidding[order]:
-            end = max(ready[order], floor.clock[env]) + floor.time[env, order]
-            auctions[machine].earliest_end = min(auctions[machine].earliest_end, end)
-            auctions[machine].num_waiting += not running[order]
-    found = False
-    for order, machine in enumerate(floor.machine[env]):
-        if bidding[order]:
-            auction = auctions[machine]
-            deadline = max(auction.earliest_end - ROUNDING * floor.mean[env], floor.clock[env])
-            bidding[order] = auction.num_waiting > 0 and ready[order] <= deadline
-            auction.num_bidders += bidding[order]
-            found |= bidding[order]
-    return found
 
 
 def draw_real_times(planned: np.ndarray, sigma: float, rng: np.random.Generator) -> np.ndarray:

@@ -11,20 +11,19 @@ import numpy as np
 from pydantic import Field
 
 from camac_dra.environment.scenarios.dispatching import MAX_DURATION
-from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
+from camac_dra.environment.scenarios.job_shop.shop_settings import ShopSettings
 from camac_dra.environment.scenarios.job_shop.tabu_search import DEFAULT_MOVES
 from camac_dra.tables.shop_limits import MAX_OPERATIONS
 from camac_dra.utils.schema.base import Count, CountOrZero
 from camac_dra.utils.shop import Shop
 
-MAX_SIGMA = 2.0
 _SLOWDOWNS = (1.5, 5.0)  # the range of the factor on a bottleneck's times
 _MAX_BATCH_CELLS = 50_000  # operations, or pairs of an order and a machine, in one batch of shops
 
 Shape = Annotated[list[Count], Field(min_length=2, max_length=2)]
 
 
-class Settings(OrderFile):
+class Settings(ShopSettings):
     """The options of the job shop: its orders, the uncertainty of their times, and the planner's budget."""
 
     plain: ClassVar[bool] = True
@@ -38,13 +37,6 @@ class Settings(OrderFile):
         ge=0.0,
         le=1.0,
     )
-    sigma: float = Field(
-        0.0,
-        description="Multiply each time by a log-normal factor with mean 1 and this sigma. The real time "
-        "is known only when the operation ends.",
-        ge=0.0,
-        le=MAX_SIGMA,
-    )
     tabu_moves: CountOrZero = Field(DEFAULT_MOVES, description="Set the tabu search's moves per shop.")
     replanning_moves: CountOrZero = Field(
         500, description="Set its further moves whenever an operation ends, if sigma is above 0."
@@ -56,6 +48,14 @@ class Settings(OrderFile):
         orders, machines = map(max, zip(*self.shapes, strict=True))
         if orders * machines > MAX_OPERATIONS:
             yield "shapes", f"orders x machines must be at most {MAX_OPERATIONS:,}, got {orders} x {machines}"
+
+    def shop(self, file: Sequence[Shop], number: int, rng: np.random.Generator) -> Shop:
+        """Return a shop of the file, or a random one of each shape in turn."""
+        if file:
+            return file[number]
+        orders, machines = self.shapes[number % len(self.shapes)]
+        shop = random_shop(f"random_{number}", orders, machines, rng)
+        return with_bottleneck(shop, rng) if rng.random() < self.bottleneck_share else shop
 
 
 def random_shop(name: str, num_orders: int, num_machines: int, rng: np.random.Generator) -> Shop:

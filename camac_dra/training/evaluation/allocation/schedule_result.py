@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Any
+from typing import Any, ClassVar
 
 from rich.table import Table
 
@@ -39,9 +39,12 @@ _REFERENCES = {  # a column's heading and a phrase, by ``gap_reference``
 class ScheduleComparison(Comparison):
     """The schedules of several policies for the same shops, each of which is played once."""
 
+    glossary: ClassVar[str] = "The makespan is the time at which the last order is done."
+
     schedules: Mapping[str, Sequence[Schedule]]  # by policy
     num_available: int  # shops in the file, of which the first ``num_episodes`` were played
     sigma: float  # the uncertainty of the times
+    is_history: bool = False  # whether the shops are variations of a history's later half
     data_notes: Sequence[str] = ()  # on how the user's orders were read
 
     @property
@@ -116,15 +119,19 @@ class ScheduleComparison(Comparison):
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the headings and the rows, from the worst to the best."""
         rows = sorted(self.rows.values(), key=lambda row: row.score)
+        columns = {"policy": [row.name for row in rows], "kind": [_kind(row) for row in rows]}
+        columns |= self._result_columns(rows)
+        if "flow_time" in self._subject.figures:
+            columns["mean flow time"] = [format_time(row.measures["flow_time"]) for row in rows]
+        return list(columns), [list(cells) for cells in zip(*columns.values(), strict=True)]
+
+    def _result_columns(self, rows: Sequence[Row]) -> dict[str, list[str]]:
         mean = "mean " * (self.num_episodes > 1)
         results = [_format_result(row) for row in rows]
-        makespans = {f"{mean}makespan": [_format_time(row.measures["makespan"]) for row in rows]}
-        columns = {"policy": [row.name for row in rows], "kind": [_kind(row) for row in rows]}
+        makespans = {f"{mean}makespan": [format_time(row.measures["makespan"]) for row in rows]}
         if self._gap_decides:
-            columns |= {**makespans, _REFERENCES[self.gap_reference][0]: results}
-        else:
-            columns |= {mean + self._subject.score_metric.label: results, **makespans}
-        return list(columns), [list(cells) for cells in zip(*columns.values(), strict=True)]
+            return {**makespans, _REFERENCES[self.gap_reference][0]: results}
+        return {mean + self._subject.score_metric.label: results, **makespans}
 
     def caption(self) -> str:
         """Return the verdicts and their caveats."""
@@ -145,7 +152,7 @@ class ScheduleComparison(Comparison):
         """Rank the policies, and draw the first shop's schedules."""
         rows = [self._subject, *(self.rows[verdict.baseline] for verdict in self.verdicts)]
         first = self.schedules[self._subject.name][0]
-        heading = f"The first shop, {first.shop.name}, is done at {_format_time(first.makespan)}"
+        heading = f"The first shop, {first.shop.name}, {first.headline()}"
         finding = Finding(
             f"{title}: {self._title()}",
             [self._answer()],
@@ -169,7 +176,7 @@ class ScheduleComparison(Comparison):
             [make_dot_entry(row.result, is_main_series=row is self._subject) for row in rows],
         )
         metric = self._subject.score_metric
-        meaning = f"The makespan is the time at which the last order is done. {describe_ranking(metric)}"
+        meaning = f"{self.glossary} {describe_ranking(metric)}"
         best = ", ".join(row.name for row in rows if row.score == rows[-1].score)
         extreme = "smallest" if metric.mode == "min" else "largest"
         heading = f"The {extreme} {metric.label} is {_format_result(rows[-1])}, by {best}"
@@ -179,6 +186,8 @@ class ScheduleComparison(Comparison):
         shops = f"{self.num_available} shop{'s' * (self.num_available > 1)}"
         if self.num_episodes < self.num_available:
             shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
+        if self.is_history:
+            shops = f"{self.num_episodes} sample{'s' * (self.num_episodes > 1)} of the history's later half"
         return shops + ", not seen in training" * (is_trained(self._subject) and bool(self.audit.held_out))
 
     def _answer(self) -> str:
@@ -193,6 +202,8 @@ class ScheduleComparison(Comparison):
 
     def _caveats(self) -> Iterator[str]:
         yield from self.data_caveats()
+        if self.is_history:
+            yield "The samples share most of their orders, so the intervals cover only this one history."
         uses_bound = self._gap_decides and self.gap_reference != "best_known"
         if uses_bound and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."
@@ -210,8 +221,9 @@ def _kind(row: Row) -> str:
 
 
 def _format_result(row: Row) -> str:
-    return f"{100.0 * row.result:z.1f} %" if row.score_metric.key == GAP.key else _format_time(row.result)
+    return f"{100.0 * row.result:z.1f} %" if row.score_metric.key == GAP.key else format_time(row.result)
 
 
-def _format_time(time: float) -> str:
+def format_time(time: float) -> str:
+    """Format a time or a tardiness with at least four significant digits."""
     return f"{time:,.0f}" if 1e3 <= time < 1e12 else f"{time:.5g}"

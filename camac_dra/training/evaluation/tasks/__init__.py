@@ -8,10 +8,11 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.competitive import CompetitiveTask
 from camac_dra.training.evaluation.tasks.priced import PricedTask
-from camac_dra.training.evaluation.tasks.scheduling import SchedulingTask
+from camac_dra.training.evaluation.tasks.scheduling import OrderBookTask, SchedulingTask
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.scenarios import built_in_base
 
 
 def _is_competitive(problem: EnvironmentConfig) -> bool:
@@ -26,6 +27,7 @@ KINDS: dict[type[Task], Callable[[EnvironmentConfig], bool]] = {
     CompetitiveTask: _is_competitive,
     ThirdPartyTask: lambda problem: problem.factory is not None,
     PricedTask: lambda problem: problem.held_out().dynamics.has_price_trace,
+    OrderBookTask: lambda problem: built_in_base(dynamics_class(problem)) == "order_book",
     SchedulingTask: lambda problem: dynamics_class(problem).makes_schedules,
     AllocationTask: lambda problem: True,
 }

@@ -7,16 +7,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.dynamics import dynamics_class
-from camac_dra.environment.score_metric import GAP
+from camac_dra.environment.score_metric import GAP, TARDINESS
+from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison
-    from camac_dra.utils.shop import Shop
 
 
 class SchedulingTask(AllocationTask):
@@ -34,12 +36,13 @@ class SchedulingTask(AllocationTask):
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the numbers of baselines and shops."""
         limit = self.config.training.evaluation_episodes
-        count = len(_shops_in(self.config.environment.held_out())[:limit]) or limit
+        problem = self.config.environment.held_out()
+        count = sum(size for _, size in dynamics_class(problem).evaluation_batches(problem, limit))
         return f"Comparing with {len(heuristics)} baselines on {count} shop{'s' * (count > 1)}"
 
     def describe_deployment(self) -> str | None:
         """Name the deployed shop, if the file has others."""
-        shops = _shops_in(self.config.environment.held_out())
+        shops = _options(self.config.environment.held_out()).read()
         if len(shops) < 2:
             return None
         return f"Deploying on {shops[0].name}, the first of {len(shops)} shops; evaluate schedules them all"
@@ -52,19 +55,43 @@ class SchedulingTask(AllocationTask):
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
     ) -> Callable[..., Comparison]:
         from camac_dra.training.evaluation.allocation.schedule_result import ScheduleComparison
+        from camac_dra.training.evaluation.allocation.tardiness_result import TardinessComparison
 
+        problem = self.config.environment.held_out()
+        options = _options(problem)
+        has_due_dates = results[0].score_metric == TARDINESS and "on_time" in results[0].figures
         return partial(
-            ScheduleComparison,
+            TardinessComparison if has_due_dates else ScheduleComparison,
+            is_history=options.orders is not None and not options.replays_file,
             schedules={result.name: result.schedules for result in results},
-            num_available=len(_shops_in(self.config.environment.held_out())) or len(results[0].schedules),
-            sigma=_options(self.config.environment.held_out()).sigma,
-            data_notes=_options(self.config.environment.held_out()).notes(),
+            num_available=_num_replayed(problem) or len(results[0].schedules),
+            sigma=options.sigma,
+            data_notes=options.notes(),
         )
+
+
+class OrderBookTask(SchedulingTask):
+    """A shop in which one machine at a time is on offer, and episodes have no fixed length."""
+
+    def describe(self) -> str:
+        """Name the training shops."""
+        is_random = _options(self.config.environment).orders is None
+        return f"on {'random shops' if is_random else 'past orders'}"
+
+    def check_env(self, env: VectorMultiAgentEnvironment) -> None:
+        """Refuse other algorithms, which credit an agent's own history. Its order changes with every step."""
+        if self.config.learns != AUCTION_PPO:
+            raise ConfigurationError(
+                f"training.algorithm: an order book needs {AUCTION_PPO} with training.trainer rllib, got "
+                f"{self.config.learns}. Use --config order_book"
+            )
 
 
 def _options(problem: EnvironmentConfig) -> Any:
     return dynamics_class(problem).options_of(problem)
 
 
-def _shops_in(problem: EnvironmentConfig) -> Sequence[Shop]:
-    return _options(problem).read()
+def _num_replayed(problem: EnvironmentConfig) -> int:
+    """Return the number of a file's shops, or 0 if episodes are drawn."""
+    options = _options(problem)
+    return len(options.read()) if options.replays_file else 0

@@ -1,0 +1,90 @@
+"""The common part of the scenarios that run on the floor of `events`."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Sequence
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.dynamics import Dynamics, World
+from camac_dra.environment.scenarios.job_shop import events
+from camac_dra.environment.scenarios.job_shop.instances import (
+    batches_of,
+)
+from camac_dra.environment.score_metric import GAP, ScoreMetric
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.algorithms import AUCTION_RULES
+from camac_dra.utils.schema.constraints import ConstraintsConfig
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.shop import Schedule, Shop
+
+
+class ShopScenario(Dynamics):
+    """Orders bid for machines, in shops that a subclass of `ShopSettings` selects.
+
+    Attributes:
+        shops: those of the running episodes.
+    """
+
+    makes_schedules = True
+
+    @classmethod
+    def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
+        """Rank policies by their makespans' gap."""
+        return GAP
+
+    @classmethod
+    def evaluation_batches(
+        cls, problem: EnvironmentConfig, num_episodes: int
+    ) -> list[tuple[EnvironmentConfig, int]]:
+        """Play each of a file's first ``num_episodes`` shops once, unless episodes are drawn."""
+        settings = cls.options_of(problem)
+        if not settings.replays_file:
+            return super().evaluation_batches(problem, num_episodes)
+        batches = []
+        for shops in batches_of(settings.read()[:num_episodes]):
+            options = {**problem.dynamics.options, "instances": [shop.name for shop in shops]}
+            batches.append((problem.with_value("dynamics.options", options), len(shops)))
+        return batches or super().evaluation_batches(problem, num_episodes)
+
+    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
+        """Read the orders, if a file is given; see `OrderFile.read`."""
+        super().__init__(problem, constraints, num_envs)
+        problem.must_have("in a job shop", holding_cost=0.0, **AUCTION_RULES)
+        if problem.constraints != ConstraintsConfig():
+            raise ConfigurationError(
+                "environment.constraints: must be empty in a job shop, where all orders share every machine"
+            )
+        self._file = self.settings.read()
+        self.shops: list[Shop] = []
+        self._is_planned = False
+
+    def begin(self, rng: np.random.Generator, episode: int) -> World:
+        """Start shops of the file, or draw new ones."""
+        self._is_planned = False
+        numbers = episode * self.num_envs + np.arange(self.num_envs)
+        if self.settings.replays_file:
+            numbers = self.choose_instances(len(self._file), rng, episode)
+        self.shops, world = self._open(numbers.tolist(), rng)
+        return world | {"best": np.array([shop.reference for shop in self.shops])}
+
+    @abstractmethod
+    def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
+        """Return the shops of `ShopSettings.draw`, and their initial state."""
+
+    def auction_lone_orders(self) -> None:
+        """Until the next reset, make an order without a rival bid too, so that a planner can hold it back."""
+        self._is_planned = True
+
+    def draw(self, rng: np.random.Generator, time: int) -> None:
+        """Return None: the real times are drawn at reset."""
+
+    def figures(self, world: World) -> dict[str, np.ndarray]:
+        """Return the makespan, and its relative excess over `Shop.reference`."""
+        return {"makespan": world["clock"], "gap": world["clock"] / world["best"] - 1.0}
+
+    def schedules(self, world: World) -> tuple[Schedule, ...]:
+        """Return the machine and the real start and end of every operation."""
+        return tuple(events.schedule_of(world, env, shop) for env, shop in enumerate(self.shops))

@@ -1,0 +1,93 @@
+"""The result of a comparison on order books with due dates."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from typing import Any, ClassVar
+
+from camac_dra.training.evaluation.allocation.allocation_result import is_trained
+from camac_dra.training.evaluation.allocation.schedule_result import ScheduleComparison, format_time
+from camac_dra.training.evaluation.episodes import Row
+from camac_dra.training.evaluation.verdict import PRETRAINED, Verdict
+
+NEARLY_ALL_ON_TIME = 0.97  # of the orders
+_PER_CENT = "% of its tardiness"
+
+
+@dataclass(frozen=True)
+class TardinessVerdict(Verdict):
+    """A verdict whose lead is a share of the rival's tardiness, unless the rival has none."""
+
+    punctual_rule: str | None = None  # a rule under which nearly every order is on time
+
+    def text(self) -> str:
+        """Begin with the lack of anything to gain, if a rule is that punctual."""
+        if self.punctual_rule is None:
+            return super().text()
+        reason = f"nearly every order is on time under {self.punctual_rule}"
+        return f"Verdict: there is nothing to gain, since {reason}. It is {self.phrase}."
+
+    def _format(self, lead: float) -> str:
+        return f"{lead:+z.1f}" if self.unit == _PER_CENT else super()._format(lead)
+
+
+@dataclass(frozen=True, kw_only=True)
+class TardinessComparison(ScheduleComparison):
+    """The schedules of several policies, ranked by their weighted tardiness."""
+
+    glossary: ClassVar[str] = (
+        "Tardiness is the time by which an order misses its due date, times its weight, summed over a shop's "
+        "orders. Flow time runs from an order's release to its end."
+    )
+
+    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+        verdict = TardinessVerdict.of(
+            self._subject.name,
+            rival.name,
+            self._leads(rival),
+            "sample" if self.is_history else "shop",
+            optimum=rival.result,
+            left_out=left_out,
+        )
+        return replace(verdict, unit=_PER_CENT if rival.result else "in tardiness")
+
+    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+        """Let no lead count as a win if nearly every order is on time under the best rule."""
+        rule = self._best_baseline(central=False)
+        if rule is None or rule.measures["on_time"] < NEARLY_ALL_ON_TIME:
+            return super()._decide(left_out, run)
+        verdict = self._against(rule, left_out)
+        assert isinstance(verdict, TardinessVerdict)
+        return replace(
+            verdict, outcome="loss" if verdict.outcome == "loss" else "tie", punctual_rule=rule.name
+        )
+
+    def to_dict(self) -> dict[str, Any]:
+        """Add every shop's tardiness."""
+        plain = super().to_dict()
+        for index, shop in enumerate(plain["instances"]):
+            shop["tardiness"] = {
+                name: each[index].weighted_tardiness for name, each in self.schedules.items()
+            }
+        return plain
+
+    def _result_columns(self, rows: Sequence[Row]) -> dict[str, list[str]]:
+        return {
+            "weighted tardiness": [format_time(row.result) for row in rows],
+            "on time": [f"{100.0 * row.measures['on_time']:.1f} %" for row in rows],
+        }
+
+    def _answer(self) -> str:
+        on_time = f"{100.0 * self._subject.measures['on_time']:.1f} % of the orders on time"
+        tardiness = format_time(self._subject.result) + " per shop" * (self.num_episodes > 1)
+        subject = "The trained agents have" if is_trained(self._subject) else f"{self._subject.name} has"
+        return f"{subject} {on_time}, and a weighted tardiness of {tardiness}."
+
+    def _caveats(self) -> Iterator[str]:
+        if (before := self.rows.get(PRETRAINED)) is not None and before.result:
+            change = 100.0 * (self._subject.result / before.result - 1.0)
+            yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
+        if self.planner_verdict is not None and self.planner_verdict.outcome == "loss" and not self.sigma:
+            yield "The search usually wins with exact times. To vary them, set the scenario's option sigma."
+        yield from super()._caveats()

@@ -1,0 +1,34 @@
+# yaml-language-server: $schema=schema.json
+# Adapts the shipped order book agents to one shop: python -m camac_dra.run --config own_shop --data history.csv
+# Training and validation use variations of the history's earlier half, and the test its later half. See docs/order_book.md.
+
+environment:
+  agent_prefix: bidder
+  dynamics:
+    kind: order_book
+    options:
+      half: earlier
+      sizes: [200]  # operations per training episode, at most
+      evaluation:
+        half: later
+  observation_type: field
+
+model:
+  hidden_sizes: [32, 16]  # as in the initial checkpoint
+  activation: relu
+  learning_rate: 0.003
+  gamma: 1.0
+
+training:
+  trainer: rllib
+  algorithm: AuctionPPO
+  initial_checkpoint: builtin:order_book
+  normalize_observations: false
+  num_episodes: 12800
+  total_envs: 256
+  batch_size: 8192
+  num_epochs: 1
+  entropy_coeff: 0.005
+  evaluation_interval: 5
+  evaluation_episodes: 96  # variations per validation
+  evaluation_time_limit: 900
