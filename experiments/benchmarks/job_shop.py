@@ -8,24 +8,16 @@ has passed.
 
 from __future__ import annotations
 
-import argparse
 import json
-import os
 import shutil
-import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
-import psutil
-import torch
+from _resumable import Result, Resumable, argument_parser, cost, main, run_command, target
 from _schedule_checker import checked_makespans, read_rows
 from scipy import stats
 
@@ -54,44 +46,11 @@ FULL = ("--size", "full", "--training.evaluation_time_limit", "0")  # without th
 CHAOS = ("--agents_per_actor", "5", "--interval", "0.1", "--chaos", "kill_agents=3,seed=1")
 PARTS = ("taillard", "full", "uncertain", "bottleneck", "large", "deployed")
 
-Result = dict[str, Any]
-
-
-def run_command(*arguments: object) -> Result:
-    """Run ``camac_dra.run`` without cached baselines; return the time and memory of all its processes."""
-    command = [sys.executable, "-m", "camac_dra.run", *map(str, arguments), "--quiet"]
-    started = time.perf_counter()
-    peak = 0
-    cpu_seconds: dict[int, float] = {}
-    with psutil.Popen(
-        command, env=os.environ | {"CAMAC_DRA_CACHE_DIR": ""}, stdout=subprocess.DEVNULL
-    ) as main:
-        while main.poll() is None:
-            with suppress(psutil.Error):  # a process has just ended
-                processes = [main, *main.children(recursive=True)]
-                cpu_seconds |= {process.pid: sum(process.cpu_times()[:2]) for process in processes}
-                memory = [process.memory_full_info() for process in processes]
-                peak = max(peak, sum(getattr(each, "pss", each.rss) for each in memory))
-            time.sleep(1.0)
-    if main.returncode:
-        raise subprocess.CalledProcessError(main.returncode, command)
-    return {"s": time.perf_counter() - started, "CPU s": sum(cpu_seconds.values()), "MB": peak / 1e6}
-
 
 def interval(samples: Any) -> str:
     """Return the mean with the half-width of its 95 % t interval."""
     margin = stats.t.ppf(0.975, len(samples) - 1) * stats.sem(samples) if len(samples) > 1 else np.nan
     return f"{np.mean(samples):.2f} ± {margin:.2f}"
-
-
-def cost(result: Result) -> str:
-    """Format the result of `run_command`."""
-    return ", ".join(f"{value:.0f} {unit}" for unit, value in result.items())
-
-
-def target(name: str, value: float, limit: float) -> str:
-    """Return a line that says whether a value stays within its limit."""
-    return f"{name}: {value:.4g}, target {limit:g}: {'met' if value <= limit else 'MISSED'}"
 
 
 def gaps(results: list[Result]) -> np.ndarray:
@@ -100,20 +59,8 @@ def gaps(results: list[Result]) -> np.ndarray:
     return 100.0 * (np.array(rows) - 1.0)
 
 
-@dataclass(frozen=True)
-class Benchmark:
+class Benchmark(Resumable):
     """The measurements. Each of the `PARTS` is a method that yields lines of results."""
-
-    output: Path
-    seeds: list[int]
-    quick: bool
-
-    def stored(self, name: str, measure: Callable[[], Result]) -> Result:
-        """Return the result of ``measure``, from an earlier call if there was one."""
-        file = self.output / f"{name}.json"
-        if not file.exists():
-            atomic_write_text(file, json.dumps(measure()))
-        return json.loads(file.read_text())
 
     def train(self, size: str, seed: int) -> tuple[Path, Result]:
         """Run ``make train``'s command or the full training, and return the run's folder and its cost."""
@@ -250,32 +197,5 @@ class Benchmark:
             yield f"seed {seed}: {same}, {ends[0]}; with {deaths} killed processes {ends[1]}"
 
 
-def main() -> None:
-    """Run the selected parts, print their results, and optionally write them as JSON."""
-    torch.set_num_threads(1)
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--only", choices=PARTS, nargs="+", default=PARTS, help="Run only these parts.")
-    parser.add_argument("--seeds", type=int, nargs="+", help="Train with these seeds instead of 0, 1 and 2.")
-    parser.add_argument(
-        "--output",
-        type=Path,
-        default="runs/job_shop_benchmark",
-        help="Keep runs and results here, unless --quick.",
-    )
-    parser.add_argument("--quick", action="store_true", help="Train one iteration, and test on two shops.")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
-    options = parser.parse_args()
-    results: dict[str, list[str]] = {part: [] for part in options.only}
-    with tempfile.TemporaryDirectory() as scratch:
-        output = Path(scratch) if options.quick else options.output
-        benchmark = Benchmark(output, options.seeds or ([0] if options.quick else [0, 1, 2]), options.quick)
-        for part, lines in results.items():
-            for line in getattr(benchmark, part)():
-                print(f"{part}: {line}", flush=True)
-                lines.append(line)
-    if options.json is not None:
-        options.json.write_text(json.dumps(results, indent=2))
-
-
 if __name__ == "__main__":
-    main()
+    main(Benchmark, PARTS, argument_parser(__doc__, "job_shop"))

@@ -13,15 +13,18 @@ JOB_LOGS ?=
 HOLDING_LOGS ?=
 # A folder with further price series for `prices`; see docs/price_results.md.
 PRICES ?=
+# A folder with the factories' orders and the flexible shops for `order_book`; see docs/order_book_results.md.
+ORDER_BOOKS ?=
 # An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := job_shop third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
+alone := job_shop order_book third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
 
 job_shop := job_shop.py --output $(OUT)/job_shop
+order_book := order_book.py --output $(OUT)/order_book $(if $(ORDER_BOOKS),--books "$(ORDER_BOOKS)")
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
 market := learning.py --config market --seeds 3
