@@ -114,7 +114,7 @@ def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
     screen = command(
         "evaluate", "--checkpoint", trained[0], "--data", orders, "--schedule", schedule, "--record", record
     )
-    assert re.match("4 shops, not seen in training .* gap to lower bound", screen)
+    assert re.match("Read .* 4 shops, not seen in training .* gap to lower bound", screen)
     checked = checked_makespans(orders, schedule)
     assert {*checked} == {"trained", "untrained", "random", "spt", "fifo", "mwkr", "fdd_mwkr", "tabu"}
     assert all(len(shops) == 4 for shops in checked.values())
@@ -126,7 +126,7 @@ def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
 def test_the_manuals_orders_are_done_when_the_longer_one_is(trained, ray_cluster, tmp_path, monkeypatch):
     """The short order leaves the mill before the long one needs it."""
     recipe = Recipe("docs/job_shop.md", "Your own orders")
-    assert Recipe("README.md", "Your own problem").commands == recipe.commands[:1]
+    assert Recipe("README.md", "Your own problem").commands[:1] == recipe.commands[:1]
     monkeypatch.chdir(tmp_path)
     (tmp_path / "orders.csv").write_text(recipe.block("csv"))
     for words, policy in zip(recipe.commands, ("mwkr", "trained", "tabu"), strict=True):

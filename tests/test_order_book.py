@@ -75,9 +75,16 @@ def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folde
     words = (
         f"evaluate --config order_book --policy {policy} --heuristics edd --data orders.csv --json out.json"
     )
-    assert "Verdict: there is nothing to gain" in command(*words.split())
+    assert re.search("Verdict: there is nothing to gain.*The lead is", command(*words.split()))
     verdict = json.loads((folder / "out.json").read_text())["verdict"]
     assert (verdict["outcome"], verdict["punctual_rule"]) == (outcome, "edd")
+
+
+def test_the_share_on_time_counts_each_due_date_once(folder):
+    rows = ["may,a,saw,5,1", "june,a,saw,5,", *(f"july,{order},saw,1,9" for order in "abc")]
+    (folder / "orders.csv").write_text("\n".join(["instance,order,machine,time,due", *rows]))
+    screen = command("evaluate", "--checkpoint", SHIPPED, "--data", "orders.csv", "--heuristics", "none")
+    assert "75.0 % of the orders on time" in screen
 
 
 def test_the_makespan_decides_without_due_dates(folder):
@@ -92,6 +99,7 @@ def test_the_makespan_decides_without_due_dates(folder):
         ("--config own_shop", "--data: is missing"),
         ("--config order_book --training.algorithm PPO", "needs AuctionPPO"),
         (f"--config own_shop --data orders.csv {OPTIONS}.makespan_share 0.5", "no effect"),
+        (f"--config own_shop --data orders.csv {OPTIONS}.instances [s1,s2,s3]", "cannot filter a history"),
     ],
 )
 def test_impossible_training_is_refused_without_a_run(words, message, folder, capsys):

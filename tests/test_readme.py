@@ -165,6 +165,9 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
 
     (tmp_path / "orders.csv").write_text("order,machine,time\n1,saw,12\n1,mill,30\n2,mill,8\n")
+    (tmp_path / "history.csv").write_text(
+        "order,machine,time,due\n1,saw,5,4\n2,saw,3,5\n3,saw,4,9\n4,saw,6,11\n"
+    )
 
     def trained() -> Path:
         return max(path.parent for path in Path("runs").glob("*/checkpoints"))
@@ -172,15 +175,17 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     holding = [words for words in commands(TEXTS["docs/holding.md"]) if words[0] == "deploy"]
     done = []
     main_job, *others = commands(TEXTS["README.md"])
-    main_job += ["--training.total_envs", "8", "--training.evaluation_episodes", "1"]
     for_any_run, with_protocol, *_ = commands(TEXTS["docs/deployment.md"])
     for words in [main_job, for_any_run, *others, *holding[:2], with_protocol]:
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
+        if {"job_shop", "own_shop"} & {*words}:
+            words += ["--training.total_envs", "8", "--training.evaluation_episodes", "1"]
         if "slurm:" in words:  # it would poll until it is stopped
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["--config", "deploy", "evaluate", "init", "--config", "plan", "plan", *["deploy"] * 3]
+    assert done[:5] == ["--config", "deploy", "evaluate", "evaluate", "--config"]
+    assert done[5:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Collection, Iterator, Mapping
+from itertools import chain
 from textwrap import fill
 from typing import Any
 
@@ -127,11 +128,12 @@ def _select_file(
 
 def print_data_notes(config: Config, *, trains: bool) -> None:
     """Print how the user's orders were read: those of the test, and of the training if it ``trains``."""
-    from camac_dra.environment.scenarios.job_shop.order_file import data_notes
+    from camac_dra.environment.dynamics_api import dynamics_class
 
     problem = config.environment
-    notes = data_notes(problem, problem.held_out()) if trains else data_notes(problem.held_out())
-    for index, note in enumerate(notes):
+    problems = (problem, problem.held_out()) if trains else (problem.held_out(),)
+    files = dict.fromkeys(dynamics_class(each).data_notes(each) for each in problems)
+    for index, note in enumerate(chain.from_iterable(files)):
         label = ("" if index else "Orders:").ljust(13)
         print(
             fill(note, 80, initial_indent=label, subsequent_indent=" " * 13, break_on_hyphens=False),

@@ -178,6 +178,11 @@ class Dynamics(ABC):
         """Return the options that have no effect on the selected data. The command line refuses them."""
         return ()
 
+    @classmethod
+    def data_notes(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
+        """Return sentences for the screen and the report on how the user's file was read."""
+        return ()
+
     def choose_instances(self, count: int, rng: np.random.Generator, episode: int) -> np.ndarray:
         """Return the indices (B,) of the instances that `begin` should start, out of a file's ``count``.
 

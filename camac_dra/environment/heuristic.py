@@ -43,6 +43,7 @@ class Heuristic(RequestPolicy):
         told: a description of the heuristic's privileged information, which agents cannot observe. It is None
             if the heuristic uses no such information.
         agreement: the protocol by which agents coordinate their requests before submitting them, or None.
+        has_even_steps: whether its steps cost about the same, so that slow first ones may end an evaluation.
         has_validation_line: whether it also plays the validation episodes as a rival, for TensorBoard.
     """
 
@@ -50,6 +51,7 @@ class Heuristic(RequestPolicy):
     central: bool = False
     told: str | None = None
     agreement: Agreement | None = None
+    has_even_steps: bool = True
     has_validation_line: bool = True
 
     @property

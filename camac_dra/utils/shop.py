@@ -63,6 +63,16 @@ class Shop:
         return operation - operation[np.searchsorted(self.order, self.order)]
 
     @property
+    def opening(self) -> float:
+        """The time of the first release."""
+        return 0.0 if self.release is None else float(self.release.min())
+
+    @property
+    def num_due_dates(self) -> int:
+        """The number of orders that have a due date."""
+        return 0 if self.due is None else int(np.isfinite(self.due).sum())
+
+    @property
     def fingerprint(self) -> Hashable:
         """The routes and times, independent of all names and of the sequence of the orders."""
         routes = np.split(np.arange(len(self.order)), np.flatnonzero(np.diff(self.order)) + 1)
@@ -89,12 +99,17 @@ class Shop:
         np.minimum.at(margins, machine[is_fixed], np.column_stack([head, tail])[is_fixed])
         spans = np.bincount(machine, time * is_fixed, len(self.machines)) + margins.sum(axis=1)
         mean_load = np.bincount(machine, time, len(self.machines)).mean()
-        return float(max(ends.max(), spans.max(where=np.isfinite(spans), initial=mean_load)))
+        return float(max(ends.max(), spans.max(where=np.isfinite(spans), initial=self.opening + mean_load)))
 
     @property
     def reference(self) -> float:
         """The makespan from which gaps are measured: the best known one, or else the lower bound."""
         return self.best_known or self.lower_bound
+
+    @property
+    def gap_origin(self) -> float:
+        """The time from which a gap's makespans count: the `opening`, or 0 for a best known makespan."""
+        return 0.0 if self.best_known else self.opening
 
     def subset(self, name: str, kept: np.ndarray) -> Shop:
         """Return the shop with only the orders in the mask ``kept`` (N,), and with all of its machines."""
@@ -132,7 +147,8 @@ class Schedule:
     @property
     def gap(self) -> float:
         """The makespan's relative excess over `Shop.reference`."""
-        return self.makespan / self.shop.reference - 1.0
+        origin = self.shop.gap_origin
+        return (self.makespan - origin) / (self.shop.reference - origin) - 1.0
 
     @property
     def completion(self) -> np.ndarray:

@@ -38,6 +38,7 @@ DATA_SETTINGS = {
     ),
     *(f"environment.dynamics.sessions.evaluation.{name}" for name in DAYS),
     *(f"environment.dynamics.traits.{name}" for name in ("kind", "extends", "length_option")),
+    "training.initial_checkpoint",
     "training.name",
     "training.output_dir",
 }

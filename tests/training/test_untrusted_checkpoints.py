@@ -197,7 +197,8 @@ def hash_bomb() -> bytes:
 
 
 DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
-    "an empty state": (STATE, lambda: packed({}), "The saved data has an unexpected format"),
+    "an empty state": (STATE, lambda: packed({}), "holds agents without their training state"),
+    "an unknown state": (STATE, lambda: packed({"x": 1}), "The saved data has an unexpected format"),
     "a list for a state": (STATE, lambda: packed([1, 2]), "training_state.pt must contain a mapping, got"),
     "an empty optimiser": (OPTIMIZER, lambda: packed({}), "unexpected format .KeyError"),
     "a list of weights": (WEIGHTS, lambda: packed([1]), "must map policy names to weights, got"),

@@ -27,7 +27,6 @@ from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.scenarios.job_shop.order_file import data_notes
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
@@ -113,7 +112,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         say(note)
     if (scope := task_for(config).describe_deployment()) is not None:
         say(scope)
-    notes = data_notes(config.environment.held_out())  # now, since the file may change during the run
+    held_out = config.environment.held_out()
+    notes = dynamics_class(held_out).data_notes(held_out)  # now, since the file may change during the run
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)

@@ -9,6 +9,7 @@ import itertools
 import logging
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, fields
 from typing import Any, Literal
 
@@ -233,7 +234,7 @@ def _play(
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = StepBudget(math.ceil(env.episode_length / stride))
     for milestone in itertools.count(stride, stride):
-        with pace.step():
+        with pace.step() if getattr(policy, "has_even_steps", True) else nullcontext():
             while env.elapsed < milestone:
                 before = env.state
                 result = env.step_requests(policy.requests(env))

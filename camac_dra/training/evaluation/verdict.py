@@ -113,7 +113,7 @@ class Verdict:
     @property
     def is_inconclusive(self) -> bool:
         """Whether the outcome is a tie whose interval also allows for a large lead on either side."""
-        if self.outcome != "tie" or self.interval is None or self.unit != _POINTS:
+        if self.outcome != "tie" or self.interval is None or not self._is_percentage:
             return False
         return max(map(abs, self.interval)) > _MAX_CLOSE_POINTS
 
@@ -138,7 +138,7 @@ class Verdict:
 
     def text(self) -> str:
         """Return the sentences that state the outcome and the evidence for it."""
-        result = f"Verdict: {self.phrase}."
+        result = self._headline()
         lead = f"The lead is {self._format(self.lead)} {self.unit}"
         sentences = [result, f"{lead}, but a single {self.sample} gives no interval, so it may be chance."]
         if self.interval is not None:
@@ -161,8 +161,15 @@ class Verdict:
         plain = {name: value for name, value in asdict(self).items() if name not in ("run", "needs_trust")}
         return {**plain, "deploy_command": self.deploy_command()}
 
+    @property
+    def _is_percentage(self) -> bool:
+        return self.unit == _POINTS
+
+    def _headline(self) -> str:
+        return f"Verdict: {self.phrase}."
+
     def _format(self, lead: float) -> str:
-        return f"{lead:+z.1f}" if self.unit == _POINTS else f"{lead:+z.4g}"
+        return f"{lead:+z.1f}" if self._is_percentage else f"{lead:+z.4g}"
 
 
 def deploy_advice(verdict: Verdict | None) -> list[str]:

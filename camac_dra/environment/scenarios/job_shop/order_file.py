@@ -4,14 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from datetime import date
-from itertools import chain
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
 
 import numpy as np
 from pydantic import BeforeValidator, Field
 
-from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
 from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, seconds_in
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
@@ -116,16 +114,6 @@ class OrderFile(Section):
         return ReadOptions(columns, self.sheet, self.time_unit, self.now, self.plain)
 
 
-def data_notes(*problems: EnvironmentConfig) -> tuple[str, ...]:
-    """Return the `OrderFile.notes` of each different file that ``problems`` read their shops from."""
-    files = [
-        dynamics_class(problem).options_of(problem)
-        for problem in problems
-        if issubclass(dynamics_class(problem).Settings, OrderFile)
-    ]
-    return tuple(chain.from_iterable(dict.fromkeys(file.notes() for file in files)))
-
-
 def _printable(text: str) -> str:
     """Escape control characters, which a terminal would obey."""
     return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
@@ -133,14 +121,15 @@ def _printable(text: str) -> str:
 
 def _describe_size(shops: Sequence[Shop]) -> str:
     options = np.concatenate([np.bincount(shop.operation) for shop in shops])  # (J,) per operation
-    orders = _counted(sum(len(shop.orders) for shop in shops), "order")
-    machines = _counted(len({name for shop in shops for name in shop.machines}), "machine")
+    orders = counted(sum(len(shop.orders) for shop in shops), "order")
+    machines = counted(len({name for shop in shops for name in shop.machines}), "machine")
     choices = f" ({(options > 1).sum():,} with a choice of machines)" if options.max() > 1 else ""
     instances = f" in {len(shops):,} instances" if len(shops) > 1 else ""
-    return f"{orders}, {_counted(len(options), 'operation')}{choices} and {machines}{instances}"
+    return f"{orders}, {counted(len(options), 'operation')}{choices} and {machines}{instances}"
 
 
-def _counted(count: int, noun: str) -> str:
+def counted(count: int, noun: str) -> str:
+    """Return a number with its noun, as in ``1 order`` or ``1,200 orders``."""
     return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 

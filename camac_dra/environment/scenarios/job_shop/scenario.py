@@ -10,9 +10,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, World
 from camac_dra.environment.scenarios.job_shop import events
-from camac_dra.environment.scenarios.job_shop.instances import (
-    batches_of,
-)
+from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.algorithms import AUCTION_RULES
@@ -49,6 +47,11 @@ class ShopScenario(Dynamics):
             batches.append((problem.with_value("dynamics.options", options), len(shops)))
         return batches or super().evaluation_batches(problem, num_episodes)
 
+    @classmethod
+    def data_notes(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
+        """Return the `OrderFile.notes`."""
+        return cls.options_of(problem).notes()
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given; see `OrderFile.read`."""
         super().__init__(problem, constraints, num_envs)
@@ -68,7 +71,10 @@ class ShopScenario(Dynamics):
         if self.settings.replays_file:
             numbers = self.choose_instances(len(self._file), rng, episode)
         self.shops, world = self._open(numbers.tolist(), rng)
-        return world | {"best": np.array([shop.reference for shop in self.shops])}
+        return world | {
+            "best": np.array([shop.reference for shop in self.shops]),
+            "gap_origin": np.array([shop.gap_origin for shop in self.shops]),
+        }
 
     @abstractmethod
     def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
@@ -83,7 +89,8 @@ class ShopScenario(Dynamics):
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, and its relative excess over `Shop.reference`."""
-        return {"makespan": world["clock"], "gap": world["clock"] / world["best"] - 1.0}
+        origin = world["gap_origin"]
+        return {"makespan": world["clock"], "gap": (world["clock"] - origin) / (world["best"] - origin) - 1.0}
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""

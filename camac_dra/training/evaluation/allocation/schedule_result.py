@@ -203,7 +203,7 @@ class ScheduleComparison(Comparison):
     def _caveats(self) -> Iterator[str]:
         yield from self.data_caveats()
         if self.is_history:
-            yield "The samples share most of their orders, so the intervals cover only this one history."
+            yield "The intervals cover only this one history, and not other periods."
         uses_bound = self._gap_decides and self.gap_reference != "best_known"
         if uses_bound and min(map(_gap, self.rows.values())) > NEGLIGIBLE_SHARE:
             yield "Even an optimal schedule may end well above the lower bound."

@@ -50,7 +50,7 @@ def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], 
 
     ``schedules`` holds one schedule per shop for each policy. Times are exact. Names are quoted, and
     get a leading apostrophe if a spreadsheet would evaluate them as a formula. Both files are rendered before
-    either is written, and each is replaced atomically. Only schedules with a choice of machines have the
+    either is written, and each is replaced atomically. Only an order book's schedules have the
     column ``step``.
 
     Raises:

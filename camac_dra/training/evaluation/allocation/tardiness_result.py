@@ -6,13 +6,15 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar
 
+import numpy as np
+
 from camac_dra.training.evaluation.allocation.allocation_result import is_trained
 from camac_dra.training.evaluation.allocation.schedule_result import ScheduleComparison, format_time
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.verdict import PRETRAINED, Verdict
 
 NEARLY_ALL_ON_TIME = 0.97  # of the orders
-_PER_CENT = "% of its tardiness"
+_ABSOLUTE = "in tardiness"
 
 
 @dataclass(frozen=True)
@@ -21,15 +23,20 @@ class TardinessVerdict(Verdict):
 
     punctual_rule: str | None = None  # a rule under which nearly every order is on time
 
-    def text(self) -> str:
-        """Begin with the lack of anything to gain, if a rule is that punctual."""
-        if self.punctual_rule is None:
-            return super().text()
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether more test data could turn this tie into a large lead."""
+        return self.punctual_rule is None and super().is_inconclusive
+
+    @property
+    def _is_percentage(self) -> bool:
+        return self.unit != _ABSOLUTE
+
+    def _headline(self) -> str:
+        if self.punctual_rule != self.rival:
+            return super()._headline()
         reason = f"nearly every order is on time under {self.punctual_rule}"
         return f"Verdict: there is nothing to gain, since {reason}. It is {self.phrase}."
-
-    def _format(self, lead: float) -> str:
-        return f"{lead:+z.1f}" if self.unit == _PER_CENT else super()._format(lead)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -42,6 +49,7 @@ class TardinessComparison(ScheduleComparison):
     )
 
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+        """Let no lead count as a win if nearly every order is on time under the best rule."""
         verdict = TardinessVerdict.of(
             self._subject.name,
             rival.name,
@@ -50,18 +58,20 @@ class TardinessComparison(ScheduleComparison):
             optimum=rival.result,
             left_out=left_out,
         )
-        return replace(verdict, unit=_PER_CENT if rival.result else "in tardiness")
-
-    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
-        """Let no lead count as a win if nearly every order is on time under the best rule."""
-        rule = self._best_baseline(central=False)
-        if rule is None or rule.measures["on_time"] < NEARLY_ALL_ON_TIME:
-            return super()._decide(left_out, run)
-        verdict = self._against(rule, left_out)
         assert isinstance(verdict, TardinessVerdict)
+        verdict = replace(verdict, unit=f"% of {rival.name}'s tardiness" if rival.result else _ABSOLUTE)
+        rule = self._best_baseline(central=False)
+        if rule is None or self._share_on_time(rule) < NEARLY_ALL_ON_TIME:
+            return verdict
         return replace(
             verdict, outcome="loss" if verdict.outcome == "loss" else "tie", punctual_rule=rule.name
         )
+
+    def _share_on_time(self, row: Row) -> float:
+        """Return the share of all shops' due dates that are met, so that each order counts once."""
+        schedules = self.schedules[row.name]
+        num_late = sum(int(np.count_nonzero(each.tardiness)) for each in schedules)
+        return 1.0 - num_late / max(sum(each.shop.num_due_dates for each in schedules), 1)
 
     def to_dict(self) -> dict[str, Any]:
         """Add every shop's tardiness."""
@@ -75,11 +85,11 @@ class TardinessComparison(ScheduleComparison):
     def _result_columns(self, rows: Sequence[Row]) -> dict[str, list[str]]:
         return {
             "weighted tardiness": [format_time(row.result) for row in rows],
-            "on time": [f"{100.0 * row.measures['on_time']:.1f} %" for row in rows],
+            "on time": [f"{100.0 * self._share_on_time(row):.1f} %" for row in rows],
         }
 
     def _answer(self) -> str:
-        on_time = f"{100.0 * self._subject.measures['on_time']:.1f} % of the orders on time"
+        on_time = f"{100.0 * self._share_on_time(self._subject):.1f} % of the orders on time"
         tardiness = format_time(self._subject.result) + " per shop" * (self.num_episodes > 1)
         subject = "The trained agents have" if is_trained(self._subject) else f"{self._subject.name} has"
         return f"{subject} {on_time}, and a weighted tardiness of {tardiness}."
@@ -89,5 +99,8 @@ class TardinessComparison(ScheduleComparison):
             change = 100.0 * (self._subject.result / before.result - 1.0)
             yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
         if self.planner_verdict is not None and self.planner_verdict.outcome == "loss" and not self.sigma:
-            yield "The search usually wins with exact times. To vary them, set the scenario's option sigma."
+            yield (
+                "The search usually wins with exact times. To vary them, add "
+                "--environment.dynamics.options.sigma 0.5."
+            )
         yield from super()._caveats()

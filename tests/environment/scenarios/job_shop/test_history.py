@@ -23,6 +23,7 @@ def history(folder, column, values):
         ("release,due", ["9,1", "0,2", "5,3", "1,4"], "13", "02"),
         ("release", [0, 0, 0, 7], "012", "3"),
         ("release,due", ["0,8", "0,2", "0,", "0,4"], "13", "02"),
+        ("release,due", ["0,1", "0,2", "0,3", "0,4", "0,5", "1,6"], "012", "345"),
     ],
 )
 def test_a_history_is_divided_by_instance_or_else_by_date(tmp_path, column, values, earlier, later):
@@ -31,14 +32,26 @@ def test_a_history_is_divided_by_instance_or_else_by_date(tmp_path, column, valu
         assert "".join(order for shop in shops for order in shop.orders) == expected
 
 
-def test_a_later_half_without_releases_gets_the_lead_time_of_the_earlier_one(tmp_path):
-    (later,) = Settings(orders=history(tmp_path, "due", [3, 4, 10, 11]), half="later").read()
-    assert (later.release.tolist(), later.due.tolist()) == ([7, 7], [10, 11])
+@pytest.mark.parametrize(
+    ("due", "release"), [([3, 4, 10, 11], 7), ([-500, 4, 10, 11], 10), ([-9, -8, -7, 5], 0)]
+)
+def test_a_later_half_without_releases_gets_the_lead_time_of_the_earlier_one(tmp_path, due, release):
+    (later,) = Settings(orders=history(tmp_path, "due", due), half="later").read()
+    assert (later.release.tolist(), later.due.tolist()) == ([release] * 2, due[2:])
 
 
-def test_a_history_without_dates_is_refused(tmp_path):
-    with pytest.raises(TraceError, match=r"history.csv: cannot be divided.*builtin:order_book"):
-        Settings(orders=history(tmp_path, "due", [5, 5]), half="earlier").read()
+@pytest.mark.parametrize(
+    ("column", "values", "message"),
+    [
+        ("due", [5, 5], "cannot be divided.*builtin:order_book"),
+        ("release", [0] * 9 + [5], "cannot be divided.*20 % of the orders"),
+        ("release,due", ["0,", "5,9"], "only its later half has due dates"),
+        ("instance,due", ["may,3", "june,"], "only its earlier half has due dates"),
+    ],
+)
+def test_a_history_without_two_comparable_halves_is_refused(tmp_path, column, values, message):
+    with pytest.raises(TraceError, match=f"history.csv: {message}"):
+        Settings(orders=history(tmp_path, column, values), half="earlier").read()
 
 
 def test_training_plays_short_periods_of_the_whole_earlier_half(tmp_path):

@@ -8,7 +8,7 @@ import pytest
 
 from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.job_shop import events
-from camac_dra.environment.scenarios.job_shop.order_book import baselines, dynamics
+from camac_dra.environment.scenarios.job_shop.order_book import baselines, dynamics, replanning
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.environment.scenarios.job_shop.order_book.features import FEATURES
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
@@ -18,6 +18,7 @@ from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.time_limit import seconds_left, time_limit
 from experiments.benchmarks._schedule_checker import checked_metrics
 from tests.environment.scenarios.job_shop.test_dynamics import Silent
 
@@ -227,12 +228,27 @@ def test_the_search_finds_the_optimum_of_a_published_shop():
     assert evaluate(baselines.LocalSearch(), published, 1, 0).means()["makespan"] == 55
 
 
+@pytest.mark.parametrize("release", [0, 100_000])
+def test_the_gap_leaves_out_the_time_before_the_first_release(table, release):
+    orders = table("order,machine,time,release", *(f"{order},m1|m2,2,{release}" for order in "abc"))
+    result = evaluate(baselines.MostWorkRemaining(), problem(orders), 1, 0)
+    assert result.means()["gap"] == result.schedules[0].gap == 4 / 3 - 1
+
+
+def test_the_search_may_spend_its_whole_time_limit_on_one_plan(monkeypatch):
+    limits = []
+    monkeypatch.setattr(replanning, "check_time_left", lambda: limits.append(seconds_left()))
+    with time_limit(1e6):
+        evaluate(baselines.LocalSearch(), problem(sizes=[60]), 1, 0)
+    assert min(limits) > 9e5
+
+
 def test_tuning_repairs_bad_constants_and_plays_as_the_environment_does():
     policy = baselines.TardinessCostWithSetups()
     unseen = started(num_envs=40, sizes=[60]).state.world
     assert rule_cost(policy.rule, unseen) == evaluate(policy, problem(sizes=[60]), 40, 0).means()["tardiness"]
     bad = policy.rule._replace(horizon=0.1, setup=0.1)
-    tuned = tune_rule(bad, TrainingShops.of(Settings(sizes=[60])))
+    tuned = tune_rule(bad, TrainingShops.of(Settings(sizes=[60]), batch_size=40))
     assert rule_cost(tuned, unseen) < 0.9 * rule_cost(bad, unseen)
     assert tuned.arrival == 0.0
 

@@ -42,9 +42,8 @@ from camac_dra.utils.compilation import compiled, inlined, subroutine
 from camac_dra.utils.shop import Shop
 
 NO_WINNER = -1
-_EQUALLY_QUICK = (
-    0.01  # the relative difference up to which an idle machine is as good, and a busy one no better
-)
+# The relative difference up to which an idle machine is as good, and a busy one no better.
+_EQUALLY_QUICK = 0.01
 
 
 def open_book(shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: float) -> World:

@@ -106,6 +106,7 @@ class LocalSearch(Heuristic):
     name = "search"
     description = "a central local search that replans"
     central = True
+    has_even_steps = False
     has_validation_line = False  # it would take as long as the training
     margins = Margins(flow_time=0.01, machine_time=0.03, stretch=1.0)
 
@@ -126,7 +127,8 @@ class LocalSearch(Heuristic):
         settings = dynamics.settings
         self._plans = []
         for index, shop in enumerate(dynamics.shops):
-            margins = _TIE_BREAKERS if shop.release is None and not settings.sigma else self.margins
+            has_arrivals = shop.release is not None and shop.release.max() > shop.opening
+            margins = self.margins if has_arrivals or settings.sigma else _TIE_BREAKERS
             rule = self._drafters[shop.due is not None].rule
             self._plans.append(RollingPlan(env.state.world, index, rule, margins, settings.search_moves))
 

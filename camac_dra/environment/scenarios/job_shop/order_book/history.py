@@ -14,6 +14,7 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.shop import Shop
 
 TEST_SHARE = 0.9  # of the orders, in a variation of the later half
+_MIN_HALF = 0.2  # of the orders, in each part of a history that is divided by date
 _TRAINING_SHARES = (0.6, 1.0)
 _JITTER = 0.2  # the log-normal sigma on an order's times in training, so that the agents cannot memorise it
 
@@ -25,33 +26,46 @@ def split_history(shops: Sequence[Shop], path: str) -> tuple[tuple[Shop, ...], t
     by its orders' releases, or else by their due dates.
 
     Raises:
-        TraceError: nothing tells earlier orders from later ones.
+        TraceError: nothing tells earlier orders from later ones, or only one half has due dates.
     """
-    if len(shops) > 1:
-        by_date = sorted(shops, key=lambda shop: 0.0 if shop.release is None else shop.release.min())
-        middle = (len(shops) + 1) // 2
-        return tuple(by_date[:middle]), tuple(by_date[middle:])
-    (shop,) = shops
-    dates = _dates(shop)
-    if dates is None:
+    if len(shops) == 1:
+        shops = _split_by_date(shops[0], path)
+    else:
+        shops = sorted(shops, key=lambda shop: shop.opening)
+    middle = (len(shops) + 1) // 2
+    halves = {"earlier": tuple(shops[:middle]), "later": tuple(shops[middle:])}
+    dated = [name for name, half in halves.items() if any(shop.num_due_dates for shop in half)]
+    if len(dated) == 1:
         raise TraceError(
-            f"{path}: cannot be divided into an earlier half for training and a later one for the test. That "
-            "needs several instances, or orders with different release or due dates. To schedule it without "
-            "training, use evaluate --checkpoint builtin:order_book"
+            f"{path}: only its {dated[0]} half has due dates, so training and test would have different "
+            "goals. Add the missing due dates, or remove the period without them"
         )
-    cuts = np.unique(dates[np.isfinite(dates)])[1:]
-    cut = cuts[np.abs(np.sort(dates).searchsorted(cuts) - len(dates) / 2).argmin()]
-    later = shop.subset("later_half", dates >= cut)
-    if dates is shop.due:  # it begins as long before its first due date as the earlier half does
-        opening = 0.0 if shop.release is None else shop.release[0]
-        later = replace(later, release=np.full(len(later.orders), opening + cut - dates.min()))
-    return (shop.subset("earlier_half", dates < cut),), (later,)
+    return halves["earlier"], halves["later"]
 
 
-def _dates(shop: Shop) -> np.ndarray | None:
-    """Return the releases (N,) if they differ, or else the due dates if they do."""
-    known = (dates for dates in (shop.release, shop.due) if dates is not None)
-    return next((dates for dates in known if len(np.unique(dates[np.isfinite(dates)])) > 1), None)
+def _split_by_date(shop: Shop, path: str) -> tuple[Shop, Shop]:
+    for dates in (shop.release, shop.due):
+        if dates is None or (cut := _middle_date(dates)) is None:
+            continue
+        later = shop.subset("later_half", dates >= cut)
+        if dates is shop.due:  # it begins as long before its first due date as the earlier half does
+            lead_time = max(dates.min() - shop.opening, 0.0)
+            release = np.zeros(len(later.orders)) if later.release is None else later.release
+            later = replace(later, release=np.maximum(release, cut - lead_time))
+        return shop.subset("earlier_half", dates < cut), later
+    raise TraceError(
+        f"{path}: cannot be divided into an earlier half for training and a later one for the test. That "
+        f"needs several instances, or a release or due date with at least {100 * _MIN_HALF:.0f} % of the "
+        "orders on each side. To schedule it without training, use evaluate --checkpoint builtin:order_book"
+    )
+
+
+def _middle_date(dates: np.ndarray) -> float | None:
+    """Return the date with half of the ``dates`` (N,) before it, or None if no date comes near that."""
+    cuts = np.unique(dates[np.isfinite(dates)])
+    num_before = np.sort(dates).searchsorted(cuts)
+    smaller_parts = np.minimum(num_before, len(dates) - num_before)
+    return cuts[smaller_parts.argmax()] if smaller_parts.max(initial=0) >= _MIN_HALF * len(dates) else None
 
 
 def sample_orders(shop: Shop, name: str, share: float, rng: np.random.Generator) -> Shop:

@@ -83,9 +83,8 @@ def _parallel_machines(
     widths = np.where(is_wide, rng.integers(2, 6, num_stations), 1)
     is_able = np.repeat(np.arange(num_stations), widths) == station[:, None]
     is_able &= rng.random(is_able.shape) < rng.uniform(0.3, 1.5)
-    is_able[np.arange(len(station)), (widths.cumsum() - widths)[station] + rng.integers(widths[station])] = (
-        True
-    )
+    guaranteed = (widths.cumsum() - widths)[station] + rng.integers(widths[station])
+    is_able[np.arange(len(station)), guaranteed] = True
     return widths, is_able
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
 
 import numpy as np
@@ -15,6 +15,7 @@ from camac_dra.environment.scenarios.job_shop.order_book.history import (
     training_variation,
 )
 from camac_dra.environment.scenarios.job_shop.order_book.random_shops import random_order_book
+from camac_dra.environment.scenarios.job_shop.order_file import counted
 from camac_dra.environment.scenarios.job_shop.shop_settings import ShopSettings
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import CountOrZero
@@ -46,6 +47,12 @@ class Settings(ShopSettings):
     def replays_file(self) -> bool:
         """Whether there is a file, and it is no history."""
         return self.orders is not None and self.half is None
+
+    def contradictions(self) -> Iterator[tuple[str, str]]:
+        """Also report a filter on a history, with which training and test could divide it differently."""
+        yield from super().contradictions()
+        if self.half and self.instances:
+            yield "instances", "cannot filter a history. Remove the others from it, or use evaluate --data"
 
     def read(self) -> tuple[Shop, ...]:
         """Return the selected shops of the file or of its half, or none without a file.
@@ -97,4 +104,4 @@ class Settings(ShopSettings):
 
 def _describe_half(shops: Sequence[Shop]) -> str:
     names = shops[0].name if len(shops) == 1 else f"{shops[0].name} to {shops[-1].name}"
-    return f"{names} ({sum(len(shop.orders) for shop in shops):,} orders)"
+    return f"{names} ({counted(sum(len(shop.orders) for shop in shops), 'order')})"
