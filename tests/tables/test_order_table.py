@@ -64,7 +64,7 @@ def random_routes(rng: random.Random) -> Routes:
 
 def as_table(book: Routes, due: dict[str, int], rng: random.Random) -> str:
     """Write minutes from 25 March 2024 in a random notation, with shuffled rows and columns."""
-    step = rng.choice(["{}", "{:03}0", "Op{}", "R7-{}", "{} Cutting"])
+    step = rng.choice(["{}", "{:03}0", "Op{}", "R7-{}", "Step {}"])
     date = rng.choice(["%Y-%m-%dT%H:%M", "%d.%m.%Y %H:%M", "%m/%d/%Y %I:%M %p", "%d %b %Y %H:%M"])
     heading, time = rng.choice(
         [("Run time (min)", "{m}"), ("Hours", "{h}"), ("Duration", "{m} min"), ("time", "{clock}")]
@@ -146,7 +146,7 @@ def test_all_columns_are_read_and_described() -> None:
         ),
         (STEPS + "A,Saw,a,1\nA,Saw,a,2", [{"a": 1}, {"a": 2}], "names"),
         (STEPS + "A,Saw 2,a,1\nA,Mill 1,b,2", [{"a": 1}, {"b": 2}], "names"),
-        (STEPS + "A,1.5,a,1\nA,1.25,b,2", [{"b": 2}, {"a": 1}], "differ from the sequence"),
+        (STEPS + "A,1.50,a,1\nA,1.25,b,2", [{"b": 2}, {"a": 1}], "differ from the sequence"),
         (f'{BASE}\nA,"M1,M2","3,5"', [{"M1": 3, "M2": 5}], "only one of its machines"),
         (f'{BASE}\nA,M1|M2,"3,5"', [{"M1": 3.5, "M2": 3.5}], "one time for both"),
         (f"{BASE}\nA,[4 5],1\nA,[4],2", [{"4": 1, "5": 1}, {"4": 2}], "list alternative"),
@@ -167,7 +167,15 @@ def test_all_columns_are_read_and_described() -> None:
         ("Job,Machine(s),Machine hours\nA,a,2", [{"a": 2}], "in hours"),
         (f"{BASE},due,priority\nA,a,2,9,3", [{"a": 2}], "--columns weight=priority"),
         (f"{BASE},due\nA,a,200,2", [{"a": 200}], "late even in an empty shop"),
-        (f"{BASE},due\nA,a,2,45352", [{"a": 2}], "Excel's day numbers"),
+        (STEPS + "A,10 Saw,a,1\nA,20 Mill,b|c,2", [{"a": 1}, {"b": 2, "c": 2}], "only in lists: 'b', 'c'"),
+        (f'{BASE}\nA,"Press 2,5t",1\nA,Press 2,2', [{"Press 2,5t": 1}, {"Press 2": 2}], "of one machine"),
+        ("order;machines;time\nA;2,5 t press;1", [{"2,5 t press": 1}], "of one machine"),
+        (f'{BASE}\nA,"Press 2,5t|saw",1', [{"Press 2,5t": 1, "saw": 1}], "list alternative"),
+        ("order,machine,hours,qty,Unit\nA,a,2,10,m", [{"a": 20}], "may mean metres"),
+        (f"{BASE},qty,Time unit\nA,a,2,10,m", [{"a": 20}], "in minutes"),
+        (f"{BASE},due\nA,a,2,9999-12-31", [{"a": 2}], "There are no due dates"),
+        (DATED + "A,a,2,3/25/24,12/31/99", [{"a": 2}], "range from 1999-12-31"),
+        ("order,machine,minutes,due (min)\nA,a,2,45352", [{"a": 2}], "count from time 0"),
     ],
 )
 def test_each_reading_is_stated(text: str, route: list[dict[str, float]], note: str) -> None:
@@ -202,6 +210,50 @@ def test_dates_become_times(dates: str, now: str | None, release: float, due: fl
 
 
 @pytest.mark.parametrize(
+    "cell", ["9999-12-31 23:59:59", "31.12.9999", "99991231", "00000000", "0001-01-01", "1/1/1900"]
+)
+def test_a_placeholder_is_no_date(cell: str) -> None:
+    shop, notes = read(f"{DATED}A,a,1,20240301,202403021700\nB,a,1,{cell},{cell}")
+    np.testing.assert_equal([shop.release, shop.due], [[0, 0], [41, np.inf]])
+    assert f"Line 3: {cell!r} is read as no due date" in notes
+
+
+def test_a_number_may_resemble_a_date() -> None:
+    due = [20_240_302, 45_352, 9_999, 1_900.5, 0]
+    shop, _ = read(f"{BASE},due\n" + "\n".join(f"{time},a,1,{time}" for time in due))
+    np.testing.assert_equal(shop.due, due)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        f"{BASE},setup,due,unit\nA,a,60,30,120,min\nB,a,60,30,120,",
+        "order,machine,minutes,setup,due\nA,a,60,30,120\nB,a,1 h,30,2 h",
+    ],
+)
+def test_the_unit_of_the_schedule_does_not_change_the_problem(text: str) -> None:
+    shop, _ = read(text, time_unit="h")
+    np.testing.assert_equal([shop.time, shop.setup, shop.due], [[1, 1], [0.5, 0.5], [2, 2]])
+
+
+@pytest.mark.parametrize(
+    "steps", [("1.9", "1.10"), ("5-axis milling", "3D inspection"), ("Drill 8mm", "Drill 5mm")]
+)
+def test_doubtful_numbers_never_reverse_a_route(steps: tuple[str, str]) -> None:
+    text = STEPS + "A,{},a,1\nA,{},b,2".format(*steps)
+    with pytest.raises(TraceError, match=r"line 3: step must not descend.*--columns step="):
+        read(text)
+    assert routes(read(text, Settings)[0]) == {"A": [{"a": 1}, {"b": 2}]}
+
+
+def test_a_constant_sequence_does_not_hide_the_operations() -> None:
+    text = "order,Sequence,Operation,machine,time\nA,0,10,a,1\nA,0,20,b,2"
+    with pytest.raises(TraceError, match=r"line 3: .*--columns step=Operation"):
+        read(text)
+    assert routes(read(text, columns={"step": "Sequence"})[0]) == {"A": [{"a": 1, "b": 2}]}
+
+
+@pytest.mark.parametrize(
     ("text", "message"),
     [
         ("Part,Machine,Span\nA,a,1", "--columns order=HEADING,time=HEADING"),
@@ -225,6 +277,10 @@ def test_dates_become_times(dates: str, now: str | None, release: float, due: fl
         (DATED + "A,a,1,2024-02-01,2024-02-30", "line 2: due must be a date"),
         (DATED + "A,a,1,2024-02-01,2024-W10", "line 2: due must be a date"),
         (DATED + "A,a,1,2024-02-01,\nB,a,1,7,", "line 3: release must be a date"),
+        (DATED + "A,a,1,20240301,20240302\nB,a,1,,0", "line 3: due must be a date.*or be empty"),
+        (DATED + "A,a,1,20240301,20240302.0", "line 2: due must be a date"),
+        (DATED + "A,a,1,2024-03-01,2024-03-02\nB,a,1,,2999-12-31", "line 3: due .* to 2099"),
+        (DATED + "A,a,1,0,0\nB,a,1,0,45352.5", "line 3: due could be .* Excel's"),
         (STEPS + "A,1,a,1\nA,1,a,2", "line 3: step must not repeat"),
         (STEPS + "A,1.1,a,1\nA,1.10,b,2", "line 3: .*another spelling"),
         (STEPS + "A,1,a,1\nA,,b,2", "line 3: step must not be empty"),

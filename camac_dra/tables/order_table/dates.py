@@ -14,22 +14,48 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells import timestamps
+from camac_dra.tables.order_table.headings import unit_in
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular.decimals import NUMBER
 
 DATE_RULE = "must be a date such as 2024-03-01 or 2024-03-01T08:00"
+_CELL_RULE = "must be a date from 1900 to 2099, such as 2024-03-01 or 2024-03-01T08:00, or be empty"
 _FULL_DATE = r"\d{8}|\d\D+\d+\D+\d|\d\D*\pL{3}\D*\d|\pL{3}\D*\d+\D+\d"  # not a month, week or quarter
 _TIME_OF_DAY = r"\d:\d\d|\d[Tt ,]+\d\d?\.\d\d"
 _SHORT_YEAR = r"\d\d-\d\d-\d\d\b"  # its year may come first or last
+_COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:\d{4}|\d{6})?(?:\.0)?"  # 20240301, or with a time
+_SERIAL_DATES = (40_000, 55_000)  # Excel's numbers for the years 2009 to 2050
+_LIMIT_YEAR = "(?:0000|0001|1753|1899|1900|9999)"  # the ends of databases' and spreadsheets' calendars
+_PLACEHOLDER = rf"{_LIMIT_YEAR}[-./]\d+[-./]|\d+[-./]\w+[-./]{_LIMIT_YEAR}\b|(?:00000000|99991231)$"
+
+
+def clear_placeholders(table: OrderTable) -> None:
+    """Empty the cells, such as 9999-12-31, that ERP systems write for a missing date."""
+    for role in (role for role in ("release", "due") if role in table):
+        cells = table.cells[role]
+        if (is_placeholder := cells.str.match(_PLACEHOLDER)).any():
+            table.warn(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
+            table.replace_cells(table.cells.assign(**{role: cells.mask(is_placeholder, "")}))
+        if (table.cells[role] == "").all():
+            table.ignore(role, "it has no dates")
+
+
+def refuse_serial_dates(table: OrderTable, roles: Sequence[str]) -> None:
+    """Raise `TraceError` if the numeric columns ``roles`` could be dates that lost their format in Excel."""
+    columns = {role: table.numbers_or_nan(role) for role in roles if not unit_in(table.headings[role])}
+    if all(pd.Series(numbers[numbers > 0.0]).between(*_SERIAL_DATES).all() for numbers in columns.values()):
+        for role, numbers in columns.items():
+            remedy = f"format the cells as dates, or state a unit in the heading, as in '{role} (min)'"
+            table.refuse(numbers > 0.0, role, f"could be a time or Excel's number of a day ({remedy})")
 
 
 def has_dates(table: OrderTable, role: str) -> bool:
     """Return whether a column is written in dates rather than in numbers or durations."""
     cells = table.cells[role][table.cells[role] != ""].drop_duplicates()
-    if cells.str.fullmatch(r"\d{8}|\d{14}").all():  # as in 20240301
-        return timestamps.timestamp_share(_normalised(cells)) == 1.0
+    if cells.str.fullmatch(_COMPACT_DATE).mean() >= 0.5:  # a few of a year's seconds match by chance
+        return True
     others = cells[~cells.str.fullmatch(NUMBER)]
     return len(others) > 0 and timestamps.timestamp_share(_normalised(others)) > 0.0
 
@@ -60,6 +86,8 @@ def read_dates(table: OrderTable, roles: Sequence[str]) -> dict[str, np.ndarray]
         f"({'the earliest release' if now is None else '--now'}), and machines work around the clock."
     )
     if "due" in dates:
+        first, last = (pd.Timestamp(extreme(dates["due"]), unit="s") for extreme in (np.nanmin, np.nanmax))
+        table.warn(f"The due dates range from {first:%Y-%m-%d} to {last:%Y-%m-%d}.")
         is_day = ((texts["due"] != "") & ~texts["due"].str.contains(_TIME_OF_DAY)).to_numpy()
         if is_day.any():
             table.warn("A due date without a time of day means the end of that day.")
@@ -80,7 +108,7 @@ def _date_texts(table: OrderTable, role: str) -> pd.Series:
     cells = table.cells[role].copy()
     filled = (cells != "").to_numpy()
     is_full = pc.match_substring_regex(pa.array(cells), _FULL_DATE).to_numpy(zero_copy_only=False)
-    table.refuse(filled & ~is_full, role, DATE_RULE)
+    table.refuse(filled & ~is_full, role, _CELL_RULE)
     table.refuse(cells.str.match(_SHORT_YEAR), role, "must have a year of four digits, as in 2024-03-01")
     cells[filled] = _normalised(cells[filled]).to_pylist()
     return cells
@@ -94,7 +122,7 @@ def _seconds_by_text(table: OrderTable, texts: dict[str, pd.Series]) -> pd.Serie
     best, other = sorted(readings, key=lambda seconds: seconds.isna().sum())
     differing = best.index[best != other]
     for role, column in texts.items():
-        table.refuse(column.isin(best.index[best.isna() & other.isna()]), role, DATE_RULE)
+        table.refuse(column.isin(best.index[best.isna() & other.isna()]), role, _CELL_RULE)
         rule = "must have day and month in the same sequence as the other dates"
         table.refuse(column.isin(best.index[best.isna()]), role, rule)
         if other.notna().all():

@@ -1,6 +1,7 @@
 """Convert the durations of an order table to one unit.
 
-A cell's unit is the first that is stated by the cell itself, its heading, its row, or ``--time_unit``.
+A cell's unit is the first that is stated by the cell itself, its heading, its row, the time column, or
+``--time_unit``. So that option never changes the meaning of a table that can be read without it.
 
 Shapes: O rows. Units are given by their length in seconds, and are NaN if unknown.
 """
@@ -17,6 +18,7 @@ from camac_dra.tables.order_table.headings import seconds_in, unit_in
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import SECONDS, shown
+from camac_dra.utils.tabular.header import folded
 
 PASS_TIME_UNIT = "pass --time_unit s, min, h or d"
 _NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_400: "days", 604_800: "weeks"}
@@ -45,10 +47,10 @@ def read_durations(
         return {role: values for role, (values, _, _) in parsed.items()}, np.nan
     _, time_units, is_number = parsed["time"]
     of_numbers = np.unique(time_units[is_number])
-    default = given or unit_in(table.headings["time"]) or (of_numbers[0] if len(of_numbers) == 1 else np.nan)
-    unit = (
-        default if np.isfinite(default) else min(of_numbers[np.isfinite(of_numbers)], default=SECONDS["min"])
-    )
+    of_times = unit_in(table.headings["time"]) or (of_numbers[0] if len(of_numbers) == 1 else np.nan)
+    default = given if given and np.isnan(of_times) else of_times
+    smallest = min(of_numbers[np.isfinite(of_numbers)], default=SECONDS["min"])
+    unit = given or (default if np.isfinite(default) else smallest)
     table.warn(f"All times are counted in {_NAMES[unit]}.")
     columns = {}
     for role, (values, units, is_number) in parsed.items():
@@ -56,7 +58,7 @@ def read_durations(
         if np.isnan(default):
             reason = "dates" if has_dates else f"units in {shown(table.headings[stated[0]])}"
             table.refuse(is_bare, role, f"needs a unit, because the table has {reason} ({PASS_TIME_UNIT})")
-        used = np.nan_to_num(units, nan=unit)
+        used = np.nan_to_num(units, nan=default if np.isfinite(default) else unit)
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
             table.warn(f"The numbers in {shown(table.headings[role])} are read as {names}.")
@@ -72,15 +74,18 @@ def _row_units(table: OrderTable) -> np.ndarray:
     cells = table.cells["unit"]
     units = cells.map({cell: seconds_in(cell) or np.nan for cell in cells.unique()}).to_numpy(float)
     wrong = np.isnan(units) & (cells != "")
-    may_be_metres = cells.str.lower() == "m"
-    if wrong.any() and (table.options.plain or np.isnan(units[~may_be_metres]).all()):
+    has_no_clear_unit = np.isnan(units[cells.str.lower() != "m"]).all()
+    if wrong.any() and (table.options.plain or has_no_clear_unit):
         table.ignore("unit", f"{table.example('unit', wrong)} is not a unit of time")
+        return unknown
+    if has_no_clear_unit and folded(table.headings["unit"]) == "unit":
+        table.ignore("unit", "'m' may mean metres (for minutes, write min)")
         return unknown
     table.refuse(wrong, "unit", "must be a unit of time, such as s, min, h or d")
     if of_heading := unit_in(table.headings["time"]):
         rule = f"must agree with the heading {shown(table.headings['time'])}"
         table.refuse(np.isfinite(units) & (units != of_heading), "unit", rule)
-    if np.nanmin(units) == np.nanmax(units) and not table.options.time_unit:
+    if np.nanmin(units) == np.nanmax(units):
         return np.full(len(units), np.nanmin(units))
     return units
 

@@ -11,7 +11,7 @@ from itertools import chain
 
 import numpy as np
 
-from camac_dra.tables.order_table.headings import is_plural
+from camac_dra.tables.order_table.headings import is_plural, listed
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
@@ -19,6 +19,7 @@ from camac_dra.utils.tabular.decimals import NUMBER
 
 _USUAL_SEPARATORS = ("|", ";", ",")
 _SEPARATORS = (*_USUAL_SEPARATORS, "\n", " or ", "/", " ")  # in order of precedence
+_DECIMAL_MEASURE = re.compile(r"\d,\d+ ?[^\W\d]")  # as in "Press 2,5t"
 _BRACKETS = re.compile(r"\[[^\[\]]+\]|\{[^{}]+\}|\([^()]+\)")
 
 
@@ -45,6 +46,9 @@ def expand_lists(table: OrderTable) -> np.ndarray:
     if (counts > 1).any():
         table.warn(f"Cells such as {table.example('machine', counts > 1)} list alternative machines.")
     columns = {"machine": list(chain.from_iterable(machines))}
+    alone = {names[0] for names in machines if len(names) == 1}
+    if only_listed := sorted(set(columns["machine"]) - alone):
+        table.warn(f"These machines occur only in lists: {listed(only_listed)}.")
     for role in ("time", "setup"):
         if role in table:
             columns[role] = _expand_times(table, role, [separators.get(cell, "") for cell in cells], counts)
@@ -90,7 +94,7 @@ def _is_list(cell: str, separator: str, time: str, known: Set[str], expects_list
         return not plain and _are_machines(names, set())
     if len(_split(time, separator)) == len(names) > 1 and not re.fullmatch(NUMBER, time):
         return True
-    if separator not in _USUAL_SEPARATORS:
+    if separator not in _USUAL_SEPARATORS or (separator == "," and _DECIMAL_MEASURE.search(cell)):
         return not plain and _are_machines(names, known)
     if expects_lists or _are_machines(names, known):
         return True

@@ -15,7 +15,7 @@ class ReadOptions:
 
     columns: tuple[tuple[str, str], ...] = ()  # roles and their headings; an empty heading omits the role
     sheet: str | None = None
-    time_unit: str | None = None  # of the result, and of numbers that have no unit of their own
+    time_unit: str | None = None  # of the result, and of numbers whose unit the table leaves open
     now: str | None = None  # the date of time 0
     plain: bool = False  # whether to read only routes and times, and to refuse a choice of machines
     limited: bool = True  # if false, there are no size limits, and an invalid best_known is ignored

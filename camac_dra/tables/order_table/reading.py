@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.order_table.dates import has_dates, read_dates
+from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
 from camac_dra.tables.order_table.headings import columns_flag, is_per_piece, is_total, listed
 from camac_dra.tables.order_table.lists import expand_lists
@@ -17,7 +17,6 @@ from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 
-_SERIAL_DATES = (40_000, 55_000)  # Excel's numbers for the years 2009 to 2050
 _IF_EMPTY = {"release": 0.0, "due": np.inf, "weight": 1.0}
 
 
@@ -26,6 +25,7 @@ def read_rows(table: OrderTable, default_instance: str) -> pd.DataFrame:
 
     The columns are ``instance``, ``rank`` (see `steps`), and those fields of `Shop` that the table has.
     """
+    clear_placeholders(table)
     _ignore_needless_columns(table)
     source = expand_lists(table)
     rows = pd.DataFrame({role: table.names(role) for role in ("order", "machine")})
@@ -68,6 +68,7 @@ def _read_times(table: OrderTable) -> dict[str, np.ndarray]:
     moments = [role for role in ("release", "due") if role in table]
     dated = [role for role in moments if has_dates(table, role)]
     counted = [role for role in moments if role not in dated]
+    refuse_serial_dates(table, counted)
     if table.options.now is not None and not dated:
         raise TraceError(
             f"--now: would have no effect, because no dates are read from {table.path}. Remove it"
@@ -78,9 +79,6 @@ def _read_times(table: OrderTable) -> dict[str, np.ndarray]:
         names = " and ".join(shown(table.headings[role]) for role in counted)
         in_unit = f", in the unit of {shown(table.headings['time'])}" if np.isnan(unit) else ""
         table.warn(f"The values of {names} count from time 0{in_unit}.")
-    for role in counted:
-        if pd.Series(columns[role]).dropna().between(*_SERIAL_DATES).all():
-            table.warn(f"If {shown(table.headings[role])} has Excel's day numbers, format them as dates.")
     if dated:
         columns |= {role: seconds / unit for role, seconds in read_dates(table, dated).items()}
     return columns

@@ -12,10 +12,12 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.texts import floats
-from camac_dra.tables.order_table.headings import columns_flag
+from camac_dra.tables.order_table.headings import columns_flag, role_of
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.utils.schema.base import shown
 
+_CODE = r"(?:[^\W\d]+\.? )?\S*\d[A-Za-z.]?"  # 10, 10A, "Op 10" or "J1-2", but not "3D inspection"
 _OMIT = f"to run every row in turn, remove the column or pass {columns_flag('step')}"
 
 
@@ -37,10 +39,22 @@ def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict
         table.warn("There are no steps, so each order's rows are its route, from top to bottom.")
         return {"rank": source}
     if _repeats(order).any() and np.array_equal(_repeats(order), _repeats(order, rank)):
+        _refuse_rival_column(table, _repeats(order) & ~_repeats(source))
         table.warn(
             "Each order runs on only one of its machines. A route needs a row and a step per operation."
         )
     return {"rank": rank, "step": step}
+
+
+def _refuse_rival_column(table: OrderTable, repeated: np.ndarray) -> None:
+    """Refuse the ``repeated`` (O,) steps of one-step orders if another column may hold their routes."""
+    rivals = [heading for heading in table.unused_headings() if role_of(heading, table.options) == "step"]
+    if rivals and "step" in table and "step" not in dict(table.options.columns):
+        remedy = (
+            f"if {shown(rivals[0])} gives the route, pass {columns_flag('step', rivals[0])}; if all rows are "
+            f"alternatives, pass {columns_flag('step', table.headings['step'])}"
+        )
+        table.refuse(repeated, "step", f"never changes within an order ({remedy})")
 
 
 def _ranks_and_names(
@@ -96,16 +110,33 @@ def _step_numbers(steps: pd.Series, order: np.ndarray) -> np.ndarray | None:
 
 
 def _numbering_faults(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> dict[str, np.ndarray]:
-    """Return the rows (O,) that share a step's number, but cannot be taken for alternatives, by cause."""
+    """Return the rows (O,) whose numbers do not give a clear route, by cause."""
     steps, machines = (table.cells[role].to_numpy() for role in ("step", "machine"))
+    is_doubtful = _descends(order, rank) & ~_is_sortable(table.cells["step"], order)
     return {
         "repeat a number in another spelling": _repeats(order, rank) & ~_repeats(order, steps),
         "repeat with the same order and machine": _repeats(order, rank, machines),
+        "descend without being clear numbers such as 10 or Op10": is_doubtful,
     }
 
 
+def _is_sortable(steps: pd.Series, order: np.ndarray) -> np.ndarray:
+    """Return a mask (O,) of the orders whose steps are clear enough to overrule the sequence of the rows.
+
+    A number among words may be a size, and 1.10 may come before or after 1.9.
+    """
+    decimals = steps.str.extract(r"^\d+[.,](\d+)$", expand=False).str.len()
+    are_codes = steps.str.fullmatch(_CODE).groupby(order).transform("all")
+    return (are_codes & (decimals.groupby(order).transform("nunique") <= 1)).to_numpy()
+
+
+def _descends(order: np.ndarray, rank: np.ndarray) -> np.ndarray:
+    """Return a mask (O,) of the rows that rank before their order's previous row."""
+    return (pd.Series(rank).groupby(order).diff() < 0).to_numpy()
+
+
 def _note_numbers(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> None:
-    if (pd.Series(rank).groupby(order).diff() < 0).any():
+    if _descends(order, rank).any():
         table.warn(f"Routes follow the steps' numbers, which differ from the sequence of the rows ({_OMIT}).")
     else:
         table.warn("Routes follow the steps' numbers.")
