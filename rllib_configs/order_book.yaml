@@ -24,11 +24,11 @@ training:
   trainer: rllib
   algorithm: AuctionPPO
   normalize_observations: false  # the features are scaled by design
-  num_episodes: 138240
+  num_episodes: 107520
   total_envs: 384
   batch_size: 16384
   num_epochs: 1
   entropy_coeff: 0.02
-  evaluation_interval: 36
-  evaluation_episodes: 256  # random shops per validation and in the test
+  evaluation_interval: 28
+  evaluation_episodes: 200  # random shops per validation and in the test
   evaluation_time_limit: 900

@@ -16,7 +16,7 @@ environment:
 model:
   hidden_sizes: [32, 16]  # as in the initial checkpoint
   activation: relu
-  learning_rate: 0.003
+  learning_rate: 0.004
   gamma: 1.0
 
 training:
@@ -24,11 +24,11 @@ training:
   algorithm: AuctionPPO
   initial_checkpoint: builtin:order_book
   normalize_observations: false
-  num_episodes: 12800
-  total_envs: 256
-  batch_size: 8192
+  num_episodes: 7680
+  total_envs: 128
+  batch_size: 4096
   num_epochs: 1
-  entropy_coeff: 0.005
-  evaluation_interval: 5
+  entropy_coeff: 0.0
+  evaluation_interval: 10
   evaluation_episodes: 96  # variations per validation
   evaluation_time_limit: 900

@@ -90,7 +90,7 @@ def test_the_share_on_time_counts_each_due_date_once(folder):
 def test_the_makespan_decides_without_due_dates(folder):
     (folder / "orders.csv").write_text("order,machine,time\na,m1|m2,4\nb,m1|m2,4\n")
     screen = command("evaluate", "--checkpoint", SHIPPED, "--data", "orders.csv")
-    assert re.search(r"no due dates.*makespan.*flow.* 0.0 % above a lower bound", screen)
+    assert re.search(r"no due dates.*makespan.*flow.* 0.0 % above a lower bound.* tie with mwkr", screen)
 
 
 @pytest.mark.parametrize(

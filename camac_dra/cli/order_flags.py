@@ -22,7 +22,7 @@ ORDER_FLAGS = {
     ),
     "--sheet": option("NAME", "Read the orders from this sheet of the workbook, instead of the first."),
     "--time_unit": option(
-        "UNIT", "Set the unit of the schedule, and of times that state none: s, min, h or d."
+        "UNIT", "Set the unit of the schedule, and of a table that states none: s, min, h or d."
     ),
     "--now": option(
         "DATE",

@@ -21,6 +21,8 @@ MAX_BOOK_ORDERS = 20_000
 MAX_BOOK_MACHINES = 1_000
 MAX_BOOK_ORDERS_X_ROUTE = 1_000_000
 MAX_RELEASED_TOGETHER = 2_000
+MAX_RELEASE = 1e10  # in mean times; the clock would lose their digits
+MAX_WEIGHT = 1e12  # rewards have single precision
 # Limits per file.
 MAX_SHOPS = 1_000
 MAX_FILE_OPERATIONS = 200_000  # each alternative machine counts
@@ -70,13 +72,23 @@ def check_size(subject: str, shop: Shop, plain: bool) -> None:
 
 
 def check_times(subject: str, shop: Shop) -> None:
-    """Refuse a shop without work, or whose times overflow."""
+    """Refuse a shop without work, or whose times or weighted tardiness overflow."""
     if not np.minimum.reduceat(shop.time, shop.first_option).any():
         raise TraceError(f"{subject} has only times of 0. At least one time must be above 0")
     with np.errstate(over="ignore"):
         total = sum(times.sum() for times in (shop.time, shop.setup, shop.release) if times is not None)
     if not np.isfinite(total) or shop.best_known == np.inf:
         raise TraceError(f"{subject} has times that are too large to add up. Use a larger unit of time")
+    if shop.release is not None and shop.release.max() / MAX_RELEASE > shop.time.mean():
+        raise TraceError(
+            f"{subject} has a release of {shop.release.max():g}, but the limit is {MAX_RELEASE:g} times its "
+            "mean time. Count releases from the first one, in the unit of the times"
+        )
+    if shop.weight is not None and shop.weight.max() > MAX_WEIGHT:
+        raise TraceError(
+            f"{subject} has a weight of {shop.weight.max():g}, but the limit is {MAX_WEIGHT:g}. Divide all "
+            "weights by the same number"
+        )
 
 
 def check_best_known(subject: str, shop: Shop) -> None:

@@ -289,6 +289,8 @@ def test_a_constant_sequence_does_not_hide_the_operations() -> None:
         (f"{BASE}\nA,CNC 1;2,1", "line 2: machine must give each name in full"),
         (f"{BASE}\nA,a|a,1", "line 2: machine must be listed only once"),
         ("order;machine;time\nA;M1,M2;3,5", "line 2: time could be one number or a list"),
+        (f"{BASE},release\nA,a,1,1e18", "has a release of 1e.18, but the limit"),
+        (f"{BASE},due,weight\nA,a,1,0,1e40", "has a weight of 1e.40, but the limit"),
         ("1 2 1\n2 1 1 5", "line 2: expected the number of alternatives"),
         ("1 2 1\n1 2 1 5 2", "line 2: operation 1 must have 2"),
         ("1 2 1\n1 1 1 5 9", "line 2: the line must end"),

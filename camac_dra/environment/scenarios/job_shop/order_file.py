@@ -47,7 +47,7 @@ class OrderFile(Section):
     )
     sheet: Text | None = Field(None, description="Read this sheet of a workbook. If null, the first is read.")
     time_unit: Text | None = Field(
-        None, description="Set the unit of the schedule, and of times that state none: s, min, h or d."
+        None, description="Set the unit of the schedule, and of a table that states none: s, min, h or d."
     )
     now: Annotated[Text, BeforeValidator(_date_to_text)] | None = Field(
         None, description="Set the date of time 0. If null, it is the earliest release date."

@@ -63,7 +63,7 @@ model:
   target_update_freq: 1
   target_update_rate: null
 training:
-  num_episodes: 138240
+  num_episodes: 107520
   total_envs: 384
   trainer: rllib
   algorithm: AuctionPPO
@@ -71,6 +71,6 @@ training:
   num_epochs: 1
   entropy_coeff: 0.02
   normalize_observations: false
-  evaluation_interval: 36
-  evaluation_episodes: 256
+  evaluation_interval: 28
+  evaluation_episodes: 200
   evaluation_time_limit: 900.0

@@ -82,7 +82,7 @@ class ScheduleComparison(Comparison):
     def _best_baseline(self, *, central: bool) -> Row | None:
         _, *others = self.rows.values()
         rows = [row for row in others if row.name not in AGENTS and (row.decides == "centrally") == central]
-        return max(rows, key=lambda row: row.score, default=None)
+        return max(rows, key=lambda row: (row.score, row.name != "random"), default=None)
 
     def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
         if not self._gap_decides:

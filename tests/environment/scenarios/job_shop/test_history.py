@@ -60,6 +60,14 @@ def test_training_plays_short_periods_of_the_whole_earlier_half(tmp_path):
     assert all(len(shop.orders) == 20 and np.ptp(shop.release) < 60 for shop in shops)
 
 
+def test_a_period_inherits_a_backlog_and_keeps_its_due_dates(tmp_path):
+    file = history(tmp_path, "release,due", [f"{day},{day + 3}" for day in range(200)])
+    shops = started(file, 50, half="earlier", sizes=[20]).dynamics.shops
+    assert all(shop.due.tolist() == [int(order) + 3 for order in shop.orders] for shop in shops)
+    assert all((shop.release >= shop.due - 3).all() for shop in shops)
+    assert 4 < np.mean([np.sum(shop.release == shop.opening) for shop in shops]) < 10
+
+
 def test_a_part_of_orders_that_are_released_together_keeps_their_load(tmp_path):
     shops = started(history(tmp_path, "due", range(1, 401)), 20, half="earlier", sizes=[20]).dynamics.shops
     assert 0.7 < np.mean([shop.time.sum() / shop.due.max() for shop in shops]) < 1.0

@@ -256,3 +256,36 @@ def test_tuning_repairs_bad_constants_and_plays_as_the_environment_does():
 def test_the_manual_explains_every_feature(root):
     page = (root / "docs" / "order_book.md").read_text()
     assert [name for name, meaning in FEATURES.items() if f"| `{name}` | {meaning} |" not in page] == []
+
+
+def test_the_features_keep_the_values_that_the_shipped_agents_learned_from(tmp_path):
+    steps = trace(started(awkward_book(tmp_path / "orders.csv", 0)), baselines.Expert())
+    sums = sum(observations[0].sum(axis=0) for _, observations, _ in steps)
+    expected = {
+        "duration": -29.52,
+        "setup": 141.45,
+        "arrival": 16.94,
+        "weight": -976.01,
+        "slack": 47.48,
+        "slack_ratio": 97.15,
+        "queued_slack": -73.24,
+        "forecast_slack": -106.3,
+        "turn_slack": -34.45,
+        "rate": -651.85,
+        "family_rate": 587.19,
+        "operations_left": -3.79,
+        "tail": -121.32,
+        "next_wait": 198.56,
+        "priced_tail": 161.0,
+        "feeds_loaded": 132.47,
+        "regret": -17.93,
+        "waste": 68.83,
+        "relative_load": 30.67,
+        "load": 47.29,
+        "queue": -36.48,
+        "price": 164.88,
+        "shop_urgency": 168.33,
+        "makespan": 0.0,
+        "reserve": 20.0,
+    }
+    assert dict(zip(FEATURES, sums, strict=True)) == pytest.approx(expected, abs=0.01)

@@ -15,7 +15,8 @@ from camac_dra.utils.shop import Shop
 
 TEST_SHARE = 0.9  # of the orders, in a variation of the later half
 _MIN_HALF = 0.2  # of the orders, in each part of a history that is divided by date
-_TRAINING_SHARES = (0.6, 1.0)
+_TRAINING_SHARES = (0.8, 1.0)
+_MAX_BACKLOG = 0.7  # the share of a period whose orders may have piled up before work begins
 _JITTER = 0.2  # the log-normal sigma on an order's times in training, so that the agents cannot memorise it
 
 
@@ -88,7 +89,11 @@ def training_variation(shop: Shop, name: str, size: int, rng: np.random.Generato
 
 
 def _period(shop: Shop, length: int, rng: np.random.Generator) -> Shop:
-    """Return ``length`` consecutive orders. Those released at once keep the load before each due date."""
+    """Return ``length`` consecutive orders, under a load like that of the whole shop.
+
+    A late start stands in for the backlog of earlier periods. If all orders are released at once, their due
+    dates shrink with their number instead.
+    """
     count = len(shop.orders)
     release = np.zeros(count) if shop.release is None else shop.release
     middle = rng.integers(count)  # drawing the start would hardly ever reach the most recent orders
@@ -96,9 +101,11 @@ def _period(shop: Shop, length: int, rng: np.random.Generator) -> Shop:
     kept = np.zeros(count, bool)
     kept[np.lexsort((rng.random(count), release))[first : first + length]] = True
     period = shop.subset(shop.name, kept)
-    if period.due is None or np.ptp(release[kept]):
+    opening = period.opening
+    if span := np.ptp(release[kept]):
+        delay = rng.uniform(0.0, _MAX_BACKLOG) * span if first else 0.0
+        return replace(period, release=np.maximum(release[kept], opening + delay))
+    if period.due is None:
         return period
-    opening = release[kept][0]
-    return replace(
-        period, due=opening + (period.due - opening) * length / np.count_nonzero(release == opening)
-    )
+    share = length / np.count_nonzero(release == opening)
+    return replace(period, due=opening + (period.due - opening) * share)
