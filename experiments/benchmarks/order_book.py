@@ -41,6 +41,7 @@ from camac_dra.utils.schema import Config
 SHIPPED = "builtin:order_book"
 RULES = ("edd", "atcs", "expert")
 SIGMAS = (0.0, 0.5)
+UNSEEN_SEED = 2_000_000  # the shops of the default evaluation_seed served to choose the settings
 FACTORIES = ("machining", "circuit_boards")
 FLEXIBLE_TARGETS = {"rdata": 8.0, "edata": 11.0, "vdata": 3.5, "brandimarte": None}
 QUICK = {"training.num_episodes": 16, "training.total_envs": 16, "training.evaluation_episodes": 2}
@@ -153,9 +154,9 @@ class Benchmark(Resumable):
         yield target("CPU minutes", max(each["CPU s"] for each in costs) / 60.0, 20)
         yield target("MB", max(each["MB"] for each in costs), 3000)
         for sigma in SIGMAS:
-            results = self.compare(
-                f"random_{sigma}", self.config("order_book", sigma=sigma), trained=list(runs)
-            )
+            config = self.config("order_book", sigma=sigma)
+            unseen = config.with_value("training.evaluation_seed", UNSEEN_SEED)
+            results = self.compare(f"random_{sigma}", unseen, trained=list(runs))
             yield from describe(f"sigma {sigma}", results)
             if not sigma:
                 yield target("% against atcs", excess_by_seed(results, "atcs").mean(), -10)
