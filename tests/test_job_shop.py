@@ -114,7 +114,7 @@ def test_own_orders_give_a_schedule_for_every_policy(trained, orders):
     screen = command(
         "evaluate", "--checkpoint", trained[0], "--data", orders, "--schedule", schedule, "--record", record
     )
-    assert re.match("Read .* 4 shops, not seen in training .* gap to lower bound", screen)
+    assert re.match("Orders: Read .* 4 shops, not seen in training .* gap to lower bound", screen)
     checked = checked_makespans(orders, schedule)
     assert {*checked} == {"trained", "untrained", "random", "spt", "fifo", "mwkr", "fdd_mwkr", "tabu"}
     assert all(len(shops) == 4 for shops in checked.values())

@@ -65,7 +65,8 @@ def test_evaluate_writes_checked_schedules_and_measures_the_lead_against_the_bes
     assert (verdict["beaten"] or verdict["rival"]) == min(("edd", "atcs", "expert"), key=means.get)
     assert verdict["lead"] == pytest.approx(100 * (1 - means["trained"] / means[verdict["rival"]]))
     assert verdict["punctual_rule"] is None
-    assert "orders late" in next(folder.glob("runs/*/report.html")).read_text("utf-8")
+    assert f"tardiness {checked['trained']['s0']['tardiness']:g}" in (folder / "out.svg").read_text("utf-8")
+    assert "of 21 orders late" in next(folder.glob("runs/*/report.html")).read_text("utf-8")
 
 
 @pytest.mark.parametrize(("policy", "outcome"), [("search", "tie"), ("random", "loss")])
@@ -117,6 +118,7 @@ def test_own_shop_adapts_deploys_resumes_and_exports(ray_session, folder):
     assert re.search("use s0 .*test uses s1.*later half, not seen.*pretrained.*Adapting.*one history", screen)
     stored = json.loads((run / "comparison.json").read_text())
     real = stored["instances"][0]["tardiness"]
+    assert f"with all orders of 's1': trained {real['trained']:g}," in screen
     assert (
         checked_metrics(history, run / "deployed" / "schedule.csv")["trained"]["s1"]["tardiness"]
         == real["trained"]

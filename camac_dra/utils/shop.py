@@ -171,7 +171,7 @@ class Schedule:
             return {"makespan": f"{self.makespan:.10g}"}
         return {
             "tardiness": f"{self.weighted_tardiness:.8g}",
-            "late orders": f"{np.count_nonzero(self.tardiness):,} of {len(self.shop.orders):,}",
+            "late orders": f"{np.count_nonzero(self.tardiness):,} of {self.shop.num_due_dates:,}",
         }
 
     def headline(self) -> str:

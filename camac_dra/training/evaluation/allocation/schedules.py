@@ -23,7 +23,8 @@ def gantt_chart(schedules: Mapping[str, Schedule]) -> Gantt:
     spans = {policy: schedule.spans for policy, schedule in schedules.items()}
     machine = {policy: shop.machine[schedule.option] for policy, schedule in schedules.items()}
     order = shop.order[shop.first_option]
-    return Gantt("schedule", shop.name, shop.orders, shop.machines, order, machine, spans)
+    tardiness = {policy: each.weighted_tardiness for policy, each in schedules.items() if shop.num_due_dates}
+    return Gantt("schedule", shop.name, shop.orders, shop.machines, order, machine, spans, tardiness)
 
 
 def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:

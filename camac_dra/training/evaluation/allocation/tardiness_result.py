@@ -95,6 +95,11 @@ class TardinessComparison(ScheduleComparison):
         return f"{subject} {on_time}, and a weighted tardiness of {tardiness}."
 
     def _caveats(self) -> Iterator[str]:
+        if self.is_history:
+            yield self._describe_real_orders()
+        rule = self._best_baseline(central=False)
+        if rule is not None and self._share_on_time(rule) > self._share_on_time(self._subject):
+            yield f"More orders are on time under {rule.name}; the verdict counts only tardiness."
         if (before := self.rows.get(PRETRAINED)) is not None and before.result:
             change = 100.0 * (self._subject.result / before.result - 1.0)
             yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
@@ -104,3 +109,12 @@ class TardinessComparison(ScheduleComparison):
                 "--environment.dynamics.options.sigma 0.5."
             )
         yield from super()._caveats()
+
+    def _describe_real_orders(self) -> str:
+        """Give the results on the first sample, which is complete and the one that a deployment plays."""
+        names = [self._subject.name, *(verdict.baseline for verdict in self.verdicts)]
+        first = [self.schedules[name][0] for name in names]
+        results = ", ".join(
+            f"{name} {format_time(each.weighted_tardiness)}" for name, each in zip(names, first, strict=True)
+        )
+        return f"Samples may omit orders. The tardiness with all orders of {first[0].shop.name!r}: {results}."

@@ -8,7 +8,7 @@ import re
 import unicodedata
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
@@ -47,6 +47,7 @@ class Gantt:
     order: np.ndarray  # (J,) indices into ``orders``
     machine: Mapping[str, np.ndarray]  # (J,) indices into ``machines``, by policy
     schedules: Mapping[str, np.ndarray]  # (J, 2) finite start and end times, for at least one policy
+    tardiness: Mapping[str, float] = field(default_factory=dict)  # by policy, if there are due dates
 
     def svg(self) -> str:
         """Render the chart as a standalone SVG image."""
@@ -73,7 +74,7 @@ class Gantt:
             bars = _layout_busy(row, x) if is_merged else self._layout_orders(self.order[drawn], row, x)
             frame = {
                 "policy": _shorten(policy, _MAX_TITLE),
-                "makespan": _format_time(times.max()),
+                "objective": self._objective(policy),
                 "end": _percent((times.max() - origin) / span),
                 "top": index * panel_height + _TITLE_HEIGHT,
             }
@@ -89,6 +90,11 @@ class Gantt:
             "panels": panels,
             **_layout_rows([self.machines[machine] for machine in machines]),
         }
+
+    def _objective(self, policy: str) -> str:
+        if self.tardiness:
+            return f"tardiness {_format_time(self.tardiness[policy])}"
+        return f"makespan {_format_time(self.schedules[policy].max())}"
 
     def _busiest_machines(self) -> np.ndarray:
         """Return the indices of the machines to show, in increasing order."""

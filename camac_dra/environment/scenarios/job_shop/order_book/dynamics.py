@@ -50,7 +50,7 @@ class OrderBook(ShopScenario):
     num_features = len(FEATURES)
     has_uneven_returns = True
     closing_advice = (
-        "Next, schedule your own orders (a table of order,machine,time,due)",
+        "Next, schedule your own orders (order,machine,time,due); --heuristics none skips the slow rivals",
         "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
     )
 

@@ -40,6 +40,7 @@ class RollingPlan:
         self._rng = np.random.default_rng(0)
         self._bounds = world["first_option"][env].ravel()  # sorted, so it locates an option's operation
         self._width = world["first_option"].shape[2]
+        self._planned_times = world["options"]["time"][env : env + 1].copy()
         self._set_sequence(world, np.zeros(0, np.int64))
         self._num_released = self._num_started = 0
         self._planned_at = -np.inf
@@ -117,10 +118,12 @@ class RollingPlan:
 
     def _rule_sequence(self, world: World) -> np.ndarray:
         """Return the options (P,) that the rule would run if no order arrived and times were as planned."""
-        forecast = copied({name: entry[self._env : self._env + 1] for name, entry in world.items()})
+        present = {name: entry[self._env : self._env + 1] for name, entry in world.items()}
+        present["bids"] = present["bids"][:, : present["num_open"][0] + 1]  # the largest table to copy
+        forecast = copied(present)
         forecast["num_released"][:] = forecast["arrivals"].shape[1]
         forecast["sigma"] = np.zeros(1)
-        forecast["real_times"] = forecast["options"]["time"].copy()
+        forecast["real_times"] = self._planned_times
         forecast["real_ready"] = forecast["ready"].copy()
         forecast["chosen"][:] = False
         play_rule(forecast, self._rule)
