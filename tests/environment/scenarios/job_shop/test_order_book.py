@@ -101,7 +101,7 @@ def test_releases_set_ups_and_weights_give_the_metrics_computed_by_hand(table):
     assert result.schedules[0].spans.tolist() == [[1, 4], [4, 6], [10, 13], [14, 17], [17, 20]]
     expected = {"tardiness": 3 + 1, "on_time": 2 / 4, "flow_time": 19 / 5, "makespan": 20, "reward": -4 / 7}
     assert {name: result.means()[name] for name in expected} == pytest.approx(expected)
-    assert result.schedules[0].outcome() == {"tardiness": "4", "late orders": "2 of 5"}
+    assert result.schedules[0].outcome() == {"tardiness": "4", "late orders": "2 of 4"}
 
 
 @pytest.mark.parametrize(("sign", "machine", "span"), [(1.0, "fast", [2, 3]), (-1.0, "slow", [1, 10])])
