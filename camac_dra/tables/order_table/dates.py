@@ -27,6 +27,8 @@ _TIME_OF_DAY = r"\d:\d\d|\d[Tt ,]+\d\d?\.\d\d"
 _SHORT_YEAR = r"\d\d-\d\d-\d\d\b"  # its year may come first or last
 _COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:\d{4}|\d{6})?(?:\.0)?"  # 20240301, or with a time
 _SERIAL_DATES = (40_000, 55_000)  # Excel's numbers for the years 2009 to 2050
+_DATE_CODE = r"[1-3]\d(?:0[1-9]|1[0-2])[0-3]\d|1[3-9]\d{8}(?:\d{3})?"  # 240301, or Unix time in s or ms
+_MAX_AGE = 10  # years
 _LIMIT_YEAR = "(?:0000|0001|1753|1899|1900|9999)"  # the ends of databases' and spreadsheets' calendars
 _PLACEHOLDER = rf"{_LIMIT_YEAR}[-./]\d+[-./]|\d+[-./]\w+[-./]{_LIMIT_YEAR}\b|(?:00000000|99991231)$"
 
@@ -43,12 +45,19 @@ def clear_placeholders(table: OrderTable) -> None:
 
 
 def refuse_serial_dates(table: OrderTable, roles: Sequence[str]) -> None:
-    """Raise `TraceError` if the numeric columns ``roles`` could be dates that lost their format in Excel."""
+    """Raise `TraceError` if the numeric columns ``roles`` could be dates that lost their format."""
     columns = {role: table.numbers_or_nan(role) for role in roles if not unit_in(table.headings[role])}
-    if all(pd.Series(numbers[numbers > 0.0]).between(*_SERIAL_DATES).all() for numbers in columns.values()):
-        for role, numbers in columns.items():
-            remedy = f"format the cells as dates, or state a unit in the heading, as in '{role} (min)'"
-            table.refuse(numbers > 0.0, role, f"could be a time or Excel's number of a day ({remedy})")
+    values = pd.Series(np.concatenate([[], *columns.values()]))
+    values = values[values > 0.0]
+    if values.between(*_SERIAL_DATES).all():
+        meaning = "Excel's number of a day"
+    elif all(re.fullmatch(_DATE_CODE, f"{value:.15g}") for value in values):
+        meaning = "a date as YYMMDD or in Unix time"
+    else:
+        return
+    for role, numbers in columns.items():
+        remedy = f"format the cells as dates, or state a unit in the heading, as in '{role} (min)'"
+        table.refuse(numbers > 0.0, role, f"could be a time or {meaning} ({remedy})")
 
 
 def has_dates(table: OrderTable, role: str) -> bool:
@@ -80,6 +89,7 @@ def read_dates(table: OrderTable, roles: Sequence[str]) -> dict[str, np.ndarray]
     texts = {role: _date_texts(table, role) for role in roles}
     seconds = _seconds_by_text(table, texts)
     dates = {role: column.map(seconds).to_numpy(float) for role, column in texts.items()}
+    _refuse_old_dates(table, dates, np.nanmedian(dates["release"]) if now is None else seconds[now])
     start = np.nanmin(dates["release"]) if now is None else seconds[now]
     table.warn(
         f"Time 0 is {pd.Timestamp(start, unit='s'):%Y-%m-%d %H:%M} "
@@ -97,6 +107,14 @@ def read_dates(table: OrderTable, roles: Sequence[str]) -> dict[str, np.ndarray]
     if "release" in dates and (dates["release"] < start).any():
         table.warn("Orders that were released before time 0 may start at once.")
     return {role: column - start for role, column in dates.items()}
+
+
+def _refuse_old_dates(table: OrderTable, dates: dict[str, np.ndarray], present: float) -> None:
+    """Refuse the likes of 1970-01-01 and 12/31/99, which would make an order decades late."""
+    year = pd.Timestamp(present, unit="s").year
+    rule = f"must be at most {_MAX_AGE} years before {year} (for no date, leave the cell empty)"
+    for role, column in dates.items():
+        table.refuse(column < pd.Timestamp(year - _MAX_AGE, 1, 1).timestamp(), role, rule)
 
 
 def _normalised(cells: pd.Series) -> pa.Array:

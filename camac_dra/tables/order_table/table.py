@@ -5,6 +5,7 @@ Shapes: J rows.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from functools import partial
 from typing import Any
@@ -23,6 +24,8 @@ from camac_dra.utils.tabular import decimals
 from camac_dra.utils.tabular.header import Header, find_header_with, folded
 from camac_dra.utils.tabular.layout import plain_heading
 from camac_dra.utils.tabular.text import TextFile
+
+_MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
 
 
 class OrderTable(Trace):
@@ -83,6 +86,9 @@ class OrderTable(Trace):
     def names(self, role: str, optional: bool = False) -> np.ndarray:
         """Return a column of names (J,), and warn if two differ invisibly, as by a no-break space."""
         names = self.text(role, optional)
+        if not self.options.plain:
+            marks = [name for name in names.categories if re.fullmatch(_MISSING_NAME, name)]
+            self.refuse(names.isin(marks), role, "must be a name, and not a mark for a missing value")
         seen: dict[str, str] = {}
         for name in names.categories:
             twin = seen.setdefault(plain_heading(name), name)

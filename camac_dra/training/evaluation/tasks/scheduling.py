@@ -66,7 +66,7 @@ class SchedulingTask(AllocationTask):
             schedules={result.name: result.schedules for result in results},
             num_available=_num_replayed(problem) or len(results[0].schedules),
             sigma=options.sigma,
-            data_notes=options.notes(),
+            data_notes=dynamics_class(problem).data_notes(problem),
         )
 
 

@@ -248,7 +248,7 @@ def test_tuning_repairs_bad_constants_and_plays_as_the_environment_does():
     unseen = started(num_envs=40, sizes=[60]).state.world
     assert rule_cost(policy.rule, unseen) == evaluate(policy, problem(sizes=[60]), 40, 0).means()["tardiness"]
     bad = policy.rule._replace(horizon=0.1, setup=0.1)
-    tuned = tune_rule(bad, TrainingShops.of(Settings(sizes=[60]), batch_size=40))
+    tuned = tune_rule(bad, TrainingShops.of(Settings(sizes=[60])))
     assert rule_cost(tuned, unseen) < 0.9 * rule_cost(bad, unseen)
     assert tuned.arrival == 0.0
 

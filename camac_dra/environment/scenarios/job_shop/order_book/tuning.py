@@ -23,6 +23,8 @@ _POPULATION = 16  # in mirrored pairs
 _ELITE = 5
 _SPREADS = (0.9, 0.3)  # of the constants' logarithms, in the first and in the last generation
 _GENERATIONS_PER_CONSTANT = 4
+_BATCH_OPERATIONS = 2_400  # fewer rank the trials mostly by chance
+_BATCH_SIZES = (10, 40)  # the fewest and the most shops
 _MIN_START = 0.1  # a smaller constant has too little effect for the strategy to notice it
 _MARGINS = (
     Margins(flow_time=0.01, machine_time=0.1, stretch=1.0),
@@ -45,9 +47,12 @@ class TrainingShops:
     digest: bytes
 
     @classmethod
-    def of(cls, settings: Settings, batch_size: int = 10) -> TrainingShops:
-        """Read the file of ``settings``, if it has one."""
+    def of(cls, settings: Settings, batch_size: int | None = None) -> TrainingShops:
+        """Read the file of ``settings``, if it has one. By default, small shops get larger batches."""
         file = settings.read()
+        if batch_size is None:
+            size = max([len(shop.first_option) for shop in file] or settings.sizes)
+            batch_size = int(np.clip(_BATCH_OPERATIONS // size, *_BATCH_SIZES))
         return cls(settings, file, batch_size, hashlib.sha256(pickle.dumps((repr(settings), file))).digest())
 
     def draw(self, rng: np.random.Generator) -> World:
