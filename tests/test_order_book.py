@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import replace
 
 import numpy as np
 import onnxruntime
@@ -10,6 +11,7 @@ import pytest
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TardinessCostWithSetups
 from camac_dra.models import load_policy
 from camac_dra.run import main
+from camac_dra.training.evaluation.allocation.tardiness_result import TardinessVerdict
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_metrics, read_rows
@@ -79,6 +81,13 @@ def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folde
     assert re.search("Verdict: there is nothing to gain.*The lead is", command(*words.split()))
     verdict = json.loads((folder / "out.json").read_text())["verdict"]
     assert (verdict["outcome"], verdict["punctual_rule"]) == (outcome, "edd")
+
+
+@pytest.mark.parametrize(("leads", "lacks_data"), [([-9.0, 0.0], True), ([0.5, 0.51], False)])
+def test_a_wide_tie_is_inconclusive_even_with_nothing_to_gain(leads, lacks_data):
+    verdict = TardinessVerdict.of("trained", "search", np.array(leads), "shop", optimum=1.0)
+    tie = replace(verdict, outcome="tie", punctual_rule="edd")
+    assert ("too little test data" in tie.text()) == lacks_data
 
 
 def test_the_share_on_time_counts_each_due_date_once(folder):

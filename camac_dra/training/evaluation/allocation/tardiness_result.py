@@ -25,8 +25,9 @@ class TardinessVerdict(Verdict):
 
     @property
     def is_inconclusive(self) -> bool:
-        """Whether more test data could turn this tie into a large lead."""
-        return self.punctual_rule is None and super().is_inconclusive
+        """Whether the tie is for lack of data, and is not a clear lead with nothing to gain."""
+        is_clear_lead = self.interval is not None and self.interval[0] > 0.0
+        return not is_clear_lead and super().is_inconclusive
 
     @property
     def _is_percentage(self) -> bool:
