@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
@@ -34,10 +35,11 @@ class ScoreMetric:
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> ScoreMetric | None:
-        """Return a third-party environment's configured metric, or None if the return decides."""
+        """Return the metric of the setting ``environment.score_metric``, or None if that is not set."""
         if problem.score_metric is None or problem.score_mode is None:
             return None
-        return cls(problem.score_metric, problem.score_mode)
+        is_gap = problem.factory is None and problem.score_metric == GAP.key
+        return cls(problem.score_metric, problem.score_mode, GAP.scale if is_gap else 1.0)
 
     @property
     def sign(self) -> float:
@@ -63,12 +65,20 @@ class ScoreMetric:
 EFFICIENCY = ScoreMetric("efficiency", "max")  # the only metric for which an optimum is computed
 REWARD = ScoreMetric("reward", "max")
 GAP = ScoreMetric("gap", "min", scale=100.0)  # of a makespan; its score is in points
+TARDINESS = ScoreMetric("tardiness", "min")
+
+
+def team_score(team_return: float, return_per_agent: float, num_agents: int) -> float:
+    """Return the score of a mean return in a third-party environment with ``num_agents`` possible agents.
+
+    The divisor is constant, because a policy may decide how many agents take part. If all of them do, the
+    score is ``return_per_agent``, to the last digit.
+    """
+    score = team_return / num_agents
+    return return_per_agent if math.isclose(score, return_per_agent, rel_tol=1e-12) else score
 
 
 def with_metric_score(metrics: Mapping[str, float], problem: EnvironmentConfig) -> dict[str, float]:
     """Return an evaluation's mean ``metrics``, with `METRIC_SCORE` if one of them decides."""
     metric = ScoreMetric.of(problem)
     return {**metrics, **({METRIC_SCORE: metric.sign * metrics[INFO + metric.key]} if metric else {})}
-
-
-TARDINESS = ScoreMetric("tardiness", "min")

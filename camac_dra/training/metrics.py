@@ -256,14 +256,6 @@ def team_reward(episode: Mapping[str, float]) -> float:
     return float(episode.get("earned", episode["reward"]))  # third-party environments assign no credit
 
 
-def training_score(row: Row) -> float | None:
-    """Return the mean return of the episodes that ended in a training iteration.
-
-    The result is on the same scale as the validation score. It is None if no episode ended.
-    """
-    return row.get("return_per_agent", row.get("earned"))
-
-
 def _curve_stride(iterations: int) -> int:
     """Return the number of iterations between consecutive entries of the training curves.
 

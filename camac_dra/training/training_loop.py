@@ -41,8 +41,8 @@ from camac_dra.training.metrics import (
     conflict_scalars,
     iteration_row,
     policy_breakdown,
-    training_score,
 )
+from camac_dra.training.persistence.rescoring import rescore_checkpoints
 from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.command_line import module_command
@@ -120,6 +120,7 @@ class TrainingLoop:
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
         self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
+        self._is_rescored = False  # whether the restored scores were on another scale
         self.status = Status.TRAINING
 
     @property
@@ -150,6 +151,9 @@ class TrainingLoop:
         parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
         self.algorithm.set_training_state({**state, "learner": {**state["learner"], **parts}})
         self.history = TrainingHistory.from_metrics(checkpoint.metrics)
+        stored = self.history.evaluations
+        self.history.evaluations = list(map(self.task.rescored, stored))
+        self._is_rescored = self.history.evaluations != stored
         set_global_generators(checkpoint.state["global_generators"])
 
     def snapshot(self) -> Checkpoint:
@@ -214,6 +218,8 @@ class TrainingLoop:
         chosen = self.config.model_dump(exclude_defaults=True, exclude={"training": {"name", "output_dir"}})
         settings = {f"{part}.{name}": value for part in chosen for name, value in chosen[part].items()}
         self._events.add_settings(settings, self._config_text, ["evaluation/score"])
+        if self._is_rescored:
+            rescore_checkpoints(self._run.checkpoints.folder, self.task.rescored)
         self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
         self._display.begin(self._title(), counters.env_steps, self._total)
         try:
@@ -361,7 +367,7 @@ class TrainingLoop:
         if self._events is None:
             return
         scalars = {name: value for name, value in row.items() if name not in counters}
-        score = training_score(row)
+        score = self.task.training_score(row)
         waiting = result.get(WAITING_SHARE)
         self._events.add_scalars(
             {f"training/{name}": value for name, value in scalars.items()}
@@ -463,9 +469,9 @@ class TrainingLoop:
         return Champion(load_policy(best.path, trust=self.config), leads.get(best.iteration, 0.0))
 
     def _is_best(self) -> bool:
-        """Return whether the latest evaluation is at least as good as all earlier ones."""
-        *before, last = [evaluation["score"] for evaluation in self.history.evaluations]
-        return not before or last >= max(before)
+        """Return whether the latest evaluation is at least as good as the best checkpoint."""
+        best = self._run.checkpoints.best()
+        return best is None or bool(self.history.evaluations[-1]["score"] >= best.score)
 
     # Timing and messages
 

@@ -14,7 +14,7 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.studies.benchmark import RESULT, RULES, Run
+from camac_dra.training.studies.benchmark import RESULT, RULES, Run, earned, scored
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -157,3 +157,44 @@ def test_an_unknown_metric_is_refused(furnace: Config, monkeypatch: pytest.Monke
 def test_an_unclear_direction_is_refused(mode: Any, scale: float, name: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{name}: must be"):
         ScoreMetric("heat", mode, scale)
+
+
+def with_metric(config: Config, key: str, mode: str) -> Config:
+    return build_config(config, {"environment.score_metric": key, "environment.score_mode": mode})
+
+
+@pytest.mark.parametrize(("key", "lead"), [("heat", -18.0), ("granted", -6.0)])
+def test_the_setting_replaces_the_scenarios_metric(furnace: Config, key: str, lead: float) -> None:
+    config = with_metric(furnace, key, "max")
+    comparison = compared(config, Low(), "full", "idle")
+    verdict = comparison.verdict
+    assert (verdict.rival, verdict.lead, verdict.unit) == ("full", pytest.approx(lead), f"in {key}")
+    assert comparison.cells()[0][2] == key
+    metrics, score = task_for(config).score(Low(), 2, 0)
+    assert score == earned(scored(metrics, task_for(config))) == metrics[key]
+
+
+def test_an_unknown_name_is_refused_before_training(furnace: Config, tmp_path: Path) -> None:
+    with pytest.raises(
+        ConfigurationError,
+        match=r"environment\.score_metric: must be one of .*jain.*heat, fuel_use, got 'fuel'",
+    ):
+        Experiment.start(with_metric(furnace, "fuel", "min"))
+    assert not any(tmp_path.iterdir())
+
+
+def test_the_setting_replaces_the_savings_on_a_price_trace(tmp_path: Path) -> None:
+    files = {"demand": tmp_path / "demand.csv", "price": tmp_path / "price.csv"}
+    hours = [(f"2024-01-01T{hour:02d}:00", 1 + hour % 3) for hour in range(24)]
+    files["demand"].write_text("timestamp,a,b\n" + "".join(f"{time},{x},{4 - x}\n" for time, x in hours))
+    files["price"].write_text("timestamp,price\n" + "".join(f"{time},{x / 10}\n" for time, x in hours))
+    problem = {
+        "dynamics": {"kind": "replay", "replay": {name: str(path) for name, path in files.items()}},
+        "num_agents": 2,
+        "num_resources": 1,
+        "max_episode_length": 8,
+    }
+    config = with_metric(build_config({"environment": problem}), "waited", "min")
+    stored = compared(config.with_value("training.evaluation_episodes", 2), Full(), "random").to_dict()
+    assert (stored["score_metric"], stored["verdict"]["unit"]) == ("waited", "in waited")
+    assert stored["savings"]["rows"]

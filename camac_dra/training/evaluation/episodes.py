@@ -65,7 +65,7 @@ class Method:
     told: str | None = None  # extra information, beyond all queues, that the agents do not get
     figures: tuple[str, ...] = ()  # names of the scenario's own metrics, see `Dynamics.figures`
     description: str = ""  # one-line summary, for a heuristic
-    score_metric: ScoreMetric = EFFICIENCY  # see `Dynamics.score_metric`
+    score_metric: ScoreMetric = EFFICIENCY  # see `deciding_metric`
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -211,15 +211,24 @@ def evaluate(
     )
 
 
+def deciding_metric(problem: EnvironmentConfig) -> ScoreMetric:
+    """Return the metric of the setting ``environment.score_metric``, or else the `Dynamics.score_metric`."""
+    return ScoreMetric.of(problem) or dynamics_class(problem).score_metric(problem)
+
+
 def _checked_score_metric(problem: EnvironmentConfig, metrics: Mapping[str, np.ndarray]) -> ScoreMetric:
-    scenario = dynamics_class(problem)
-    metric = scenario.score_metric(problem)
-    if not isinstance(metric, ScoreMetric) or metric.key not in metrics:
+    metric = deciding_metric(problem)
+    if isinstance(metric, ScoreMetric) and metric.key in metrics:
+        return metric
+    choices = ", ".join(metrics)
+    if problem.score_metric is not None:
         raise ConfigurationError(
-            f"{scenario.__name__}.score_metric: must return a ScoreMetric for one of {', '.join(metrics)}, "
-            f"got {metric!r}"
+            f"environment.score_metric: must be one of {choices}, got {problem.score_metric!r}"
         )
-    return metric
+    raise ConfigurationError(
+        f"{dynamics_class(problem).__name__}.score_metric: must return a ScoreMetric for one of {choices}, "
+        f"got {metric!r}"
+    )
 
 
 def batch_seed(seed: int, index: int) -> int:

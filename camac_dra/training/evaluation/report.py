@@ -80,5 +80,5 @@ def _learning_sections(
     caption = "Validation score by number of training episodes."
     if metric is not None:
         caption = f"Validation {metric.key} by number of training episodes; {metric.direction}."
-        values = metric.sign * values
+        values = values / metric.factor
     yield PageSection(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))

@@ -26,10 +26,11 @@ from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
 from camac_dra.environment.dynamics_api import make_room_for_data
-from camac_dra.environment.score_metric import METRIC_SCORE, ScoreMetric
+from camac_dra.environment.score_metric import METRIC_SCORE
 from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     check_same_settings,
@@ -325,26 +326,27 @@ def _train(config: Config) -> dict[str, Any]:
 
 
 def _scored_result(result: dict[str, Any], config: Config) -> dict[str, Any]:
-    """Return a run's result as the scenario's deciding metric ranks it. Only the objective has an optimum."""
-    metric = task_for(config.held_out(), probe=False).scenario_metric()
-    if metric is None:
-        return result
+    """Return a run's result as its task ranks it. Only the objective has an optimum."""
+    task = task_for(config.held_out(), probe=False)
     if "rows" not in result:
-        return {**result, "measures": scored(result["measures"], metric)}
-    rows = [{**row, "measures": scored(row["measures"], metric)} for row in result["rows"]]
-    return {**result, "rows": rows, "optimum": None}
+        return {**result, "measures": scored(result["measures"], task)}
+    rows = [{**row, "measures": scored(row["measures"], task)} for row in result["rows"]]
+    return {**result, "rows": rows, "optimum": None if task.scenario_metric() else result["optimum"]}
 
 
-def scored(metrics: dict[str, float], metric: ScoreMetric | None) -> dict[str, float]:
-    """Return ``metrics`` with the score of the `Task.scenario_metric`, if any, for `earned` to read."""
-    return metrics if metric is None else {**metrics, METRIC_SCORE: metric.factor * metrics[metric.key]}
+def scored(metrics: dict[str, float], task: Task) -> dict[str, float]:
+    """Return ``metrics`` with the score for `earned` to read, unless one of them is that score already."""
+    if metric := task.scenario_metric():
+        return {**metrics, METRIC_SCORE: metric.factor * metrics[metric.key]}
+    score = task.return_score(metrics)
+    return metrics if score is None or score == earned(metrics) else {**metrics, METRIC_SCORE: score}
 
 
 def earned(measures: Mapping[str, float]) -> float:
     """Return the metric by which benchmark runs are compared.
 
-    On the allocation problem, it is the `Dynamics.score_metric`. In a third-party environment, it is
-    ``return_per_agent`` or, in a competitive game, the mean return against random play, unless
+    On the allocation problem, it is the `deciding_metric`. In a third-party environment, it is
+    the `team_score` or, in a competitive game, the mean return against random play, unless
     ``environment.score_metric`` names another. More is always better.
     """
     return next(

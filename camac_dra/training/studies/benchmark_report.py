@@ -318,14 +318,14 @@ def _data_caveats(run: Run) -> list[str]:
 
 def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
     """Yield the evaluations that a run recorded during training."""
-    metric = task_for(run.config.for_validation(), probe=False).scenario_metric()
+    task = task_for(run.config.for_validation(), probe=False)
     for evaluation in json.loads((run.path / METRICS).read_text(encoding="utf-8"))["evaluations"]:
         del evaluation["score"]  # in a benchmark, "score" is the normalised result
         yield {
             "scenario": run.scenario,
             "algorithm": run.algorithm,
             "seed": run.seed,
-            **scored(evaluation, metric),
+            **scored(evaluation, task),
         }
 
 

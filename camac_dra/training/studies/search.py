@@ -28,6 +28,7 @@ from ray.tune.search import BasicVariantGenerator
 
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
@@ -228,7 +229,8 @@ class Search:
         except (FileNotFoundError, ValueError):
             return Trial(path.name, None, 0, _failed(error) or "not begun", settings)
         evaluations = metrics["evaluations"]
-        scores = [comparable_score(evaluation) for evaluation in evaluations]
+        task = task_for(config, probe=False)
+        scores = [comparable_score(task.rescored(evaluation)) for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
         if status == "training":  # Tune ends a trial at its last report, before the final status is written

@@ -53,7 +53,7 @@ def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     """
     with suppress(Exception):  # third-party code can raise anything
         if problem.factory is not None:
-            return _measure(problem)
+            return third_party_sizes(problem)
         if problem.patience is not None:
             return _with_deadlines(problem)
     return allocation_sizes(problem)
@@ -96,7 +96,7 @@ def graph_size(problem: EnvironmentConfig, agents: int, own: int) -> int:
     return (1 + neighbours) * (own + 1)
 
 
-def _measure(problem: EnvironmentConfig) -> ProblemSizes:
+def third_party_sizes(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the sizes of a third-party environment's common spaces, which cover the largest agent's."""
     from gymnasium.spaces import flatdim  # slow to load, and checking a configuration does not need it
 

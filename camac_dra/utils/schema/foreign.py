@@ -100,14 +100,13 @@ class ForeignProblem(Section):
     )
     score_metric: str | None = setting(
         None,
-        "Name the key of metrics that decides the best checkpoint, the verdict, and the ranking in "
-        "benchmarks and searches. If null, the return decides.",
-        If.FACTORY,
+        "Name the metric that decides the best checkpoint, the verdict, and the ranking in benchmarks and "
+        "searches: one of the scenario's episode metrics or, with a factory, a key of metrics. If null, the "
+        "scenario's default or the team's return decides. Training still follows the reward.",
     )
     score_mode: Literal["min", "max"] | None = setting(
         None,
         "Say whether the lowest or the highest score_metric is best. It is required with score_metric.",
-        If.FACTORY,
     )
     own_process: bool = setting(
         False,
@@ -154,7 +153,7 @@ class ForeignProblem(Section):
         """Yield (path, message) for each problem with the settings of a third-party environment.
 
         Each baseline policy must have a unique name. If ``factory`` is set, ``max_episode_length`` must be
-        set too. ``score_metric`` must be one of ``metrics``, and needs ``score_mode``.
+        set too, and ``score_metric`` must be one of ``metrics``. Every ``score_metric`` needs ``score_mode``.
         """
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
@@ -163,7 +162,7 @@ class ForeignProblem(Section):
                     f"baselines.{i}",
                     f"must have a unique function name, but {name!r} is already the name of another policy",
                 )
-        if self.score_metric is not None and self.score_metric not in self.metrics:
+        if self.factory is not None and self.score_metric not in (None, *self.metrics):
             yield (
                 "score_metric",
                 f"must be a key of environment.metrics {list(self.metrics)}, got {self.score_metric!r}",
@@ -174,7 +173,7 @@ class ForeignProblem(Section):
                 f"is required with score_metric. Set min if less {self.score_metric!r} is better, or max",
             )
         if self.score_metric is None and self.score_mode is not None:
-            yield "score_mode", "needs environment.score_metric. Without it, the highest return is best"
+            yield "score_mode", "needs environment.score_metric. Without it, the highest score is best"
         if self.factory is not None and "max_episode_length" not in self.model_fields_set:
             yield (
                 "max_episode_length",

@@ -32,21 +32,22 @@ _NOTABLE_BACKLOG = 0.05  # share of all work
 
 
 @dataclass(frozen=True, kw_only=True)
-class PricedComparison(Comparison):
-    """Results on a price trace. The verdict's rival is the rule or planner that saves the most."""
+class ComparisonWithSavings(Comparison):
+    """Results on a price trace, where another metric than the objective decides."""
 
     savings: Savings = field()  # without the inherited default
-
-    @property
-    def score_metric(self) -> None:
-        """None, since the savings decide."""
-
-    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
-        return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
 
     def to_dict(self) -> dict[str, Any]:
         """Return the comparison as JSON-serialisable values."""
         return {**super().to_dict(), "savings": self.savings.to_dict()}
+
+
+@dataclass(frozen=True, kw_only=True)
+class PricedComparison(ComparisonWithSavings):
+    """Results on a price trace. The verdict's rival is the rule or planner that saves the most."""
+
+    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+        return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
 
     def table(self, *, brief: bool = False) -> Table:
         """Return the savings as a table for the terminal; if ``brief``, without the seed and footnotes."""

@@ -11,12 +11,19 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
+from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
-from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, evaluate_held_out, summarise
+from camac_dra.training.evaluation.episodes import (
+    EvaluationResult,
+    deciding_metric,
+    evaluate,
+    evaluate_held_out,
+    summarise,
+)
 from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison, training_config
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.tasks.baseline_results import (
@@ -75,7 +82,7 @@ class AllocationTask(Task):
         *,
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
-        """Score a policy by the `Dynamics.score_metric`."""
+        """Score a policy by the `deciding_metric`."""
         result = evaluate(policy, self.config, num_episodes, seed)
         return result.means(), self._checkpoint_score(result)
 
@@ -89,10 +96,14 @@ class AllocationTask(Task):
         return result.score
 
     def scenario_metric(self) -> ScoreMetric | None:
-        """Return the `Dynamics.score_metric`, unless it is the objective."""
-        problem = self.config.environment
-        metric = dynamics_class(problem).score_metric(problem)
+        """Return the `deciding_metric`, unless it is the objective."""
+        metric = deciding_metric(self.config.environment)
         return None if metric == EFFICIENCY else metric
+
+    def check_env(self, env: VectorMultiAgentEnvironment) -> None:
+        """Reject an unknown ``environment.score_metric``. Only a played episode shows the metrics."""
+        if self.config.environment.score_metric is not None:
+            evaluate(self.heuristics()["random"](), self.config, 1, self.config.training.seed)
 
     def describe(self) -> str:
         """Return the number of resources."""

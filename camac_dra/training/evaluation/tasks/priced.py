@@ -40,21 +40,26 @@ class PricedTask(AllocationTask):
         return [at_once, *(job for job in super().baseline_jobs(heuristics) if job != at_once)]
 
     def _checkpoint_score(self, result: EvaluationResult) -> float:
-        """Return the ledger's score if the way of bidding asks for it."""
-        if bidding_spec(self.config.model.bidding).ranked_by_ledger and result.ledger is not None:
+        """Return the ledger's score if the way of bidding asks for it, and no other metric decides."""
+        by_ledger = bidding_spec(self.config.model.bidding).ranked_by_ledger and not self.scenario_metric()
+        if by_ledger and result.ledger is not None:
             return result.ledger.score
         return super()._checkpoint_score(result)
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults
     ) -> Callable[..., Comparison]:
-        from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
+        from camac_dra.training.evaluation.allocation.priced_result import (
+            ComparisonWithSavings,
+            PricedComparison,
+        )
         from camac_dra.training.evaluation.allocation.savings import Savings
 
         at_once = baselines.by_name.get(at_once_rule(self.config.environment.held_out()).name)
         if at_once is None:  # it ran out of time
             return super()._comparison_factory(results, baselines)
-        return partial(PricedComparison, savings=Savings.of(results, at_once, baselines.reference))
+        kind = ComparisonWithSavings if self.scenario_metric() else PricedComparison
+        return partial(kind, savings=Savings.of(results, at_once, baselines.reference))
 
 
 def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:

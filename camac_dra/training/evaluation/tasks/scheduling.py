@@ -85,6 +85,7 @@ class OrderBookTask(SchedulingTask):
                 f"training.algorithm: an order book needs {AUCTION_PPO} with training.trainer rllib, got "
                 f"{self.config.learns}. Use --config order_book"
             )
+        super().check_env(env)
 
 
 def _options(problem: EnvironmentConfig) -> Any:

@@ -76,6 +76,22 @@ class Task(ABC):
         """Return the metric that ranks policies in place of ``efficiency``, if there is one."""
         return None
 
+    def return_score(self, metrics: Mapping[str, Any]) -> float | None:
+        """Return the score of an evaluation's mean ``metrics``, if a third-party team's return decides it.
+
+        Earlier releases stored other scores for teams of changing size, so stored ones are computed again.
+        """
+        return None
+
+    def training_score(self, metrics: Mapping[str, float]) -> float | None:
+        """Return the mean return of an iteration's episodes on the scale of `score`; None if none ended."""
+        return metrics.get("earned")
+
+    def rescored(self, evaluation: dict[str, Any]) -> dict[str, Any]:
+        """Return a stored validation whose ``score`` is comparable with those of new ones."""
+        score = self.return_score(evaluation)
+        return evaluation if score is None else {**evaluation, "score": score}
+
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
@@ -93,7 +109,9 @@ class Task(ABC):
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the progress bar's remark on the latest training reward and validation, if there are any."""
         parts = [] if reward is None else [f"reward {reward:.4g}"]
-        if validation is not None:
+        if validation is not None and (metric := ScoreMetric.of(self.config.environment)):
+            parts.append(f"validation {metric.key} {validation['score'] / metric.factor:.4g}")
+        elif validation is not None:
             parts.append(f"validation {validation['score']:.4g}")
         return "  ".join(parts)
 

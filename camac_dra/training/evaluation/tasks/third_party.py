@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.environment.score_metric import METRIC_SCORE, ScoreMetric, with_metric_score
+from camac_dra.environment.score_metric import METRIC_SCORE, team_score, with_metric_score
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
 from camac_dra.training.starting_weights import with_starting_weights
+from camac_dra.utils.config.problem_sizes import third_party_sizes
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -86,7 +87,7 @@ class ThirdPartyTask(Task):
         *,
         isolated: bool = False,
     ) -> tuple[dict[str, float], float]:
-        """Score a policy by ``environment.score_metric``, or else by its mean return per agent."""
+        """Score a policy by ``environment.score_metric``, or else by its `team_score`."""
         return self.plan_score(policy, num_episodes, seed, champion, isolated=isolated)()
 
     def plan_score(
@@ -103,24 +104,34 @@ class ThirdPartyTask(Task):
 
         def result() -> tuple[dict[str, float], float]:
             metrics = planned()
-            score = metrics.pop("score", metrics["return_per_agent"])
+            score = metrics.pop("score") if "score" in metrics else self._team_score(metrics, "avg_reward")
             metrics = with_metric_score(metrics, self.config.environment)
             return metrics, metrics.get(METRIC_SCORE, score)
 
         return result
 
+    def return_score(self, metrics: Mapping[str, Any]) -> float | None:
+        """Return the `team_score`, unless a metric or the games against random play decide."""
+        has_returns = metrics.keys() >= {"avg_reward", "return_per_agent"}
+        if not has_returns or METRIC_SCORE in metrics or "against_random" in metrics:
+            return None
+        return self._team_score(metrics, "avg_reward")
+
+    def training_score(self, metrics: Mapping[str, float]) -> float | None:
+        """Return the `team_score` of an iteration's episodes, or None if none ended."""
+        return self._team_score(metrics, "reward") if "return_per_agent" in metrics else None
+
+    def _team_score(self, metrics: Mapping[str, float], team_key: str) -> float:
+        return team_score(metrics[team_key], metrics["return_per_agent"], self._num_agents)
+
+    @cached_property
+    def _num_agents(self) -> int:
+        return third_party_sizes(self.config.environment).agents
+
     @property
     def _isolates_validation(self) -> bool:
         """Whether validation's episodes may be played in any process, and so must not depend on it."""
         return is_spread(self.config.training.num_workers)
-
-    def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
-        """Show the validation's ``environment.score_metric`` under its own name and sign."""
-        metric = ScoreMetric.of(self.config.environment)
-        if metric is None or validation is None:
-            return super().describe_progress(reward, validation)
-        remark = f"validation {metric.key} {metric.sign * validation['score']:.4g}"
-        return f"{super().describe_progress(reward, None)}  {remark}".lstrip()
 
     def describe(self) -> str:
         """Return the factory, and the id or scenario among its options."""
