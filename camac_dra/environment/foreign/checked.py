@@ -20,7 +20,7 @@ import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.conversions import TurnBasedGame
-from camac_dra.environment.foreign.gymnasium_envs import ALL_AGENTS, GymnasiumEnvironment
+from camac_dra.environment.foreign.gymnasium_envs import ALL_AGENTS, DictEnvironment, GymnasiumEnvironment
 from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
@@ -123,6 +123,7 @@ class CheckedEnvironment:
     Attributes:
         env: the wrapped environment.
         present: names of the agents that act next, in the order of ``possible_agents``.
+        returning: those of ``present`` that have been terminated or truncated since their last action.
         seed: seed of the running episode; None before the first reset.
         steps: number of steps in the running episode.
         reward: total reward of all agents in the running episode.
@@ -137,6 +138,8 @@ class CheckedEnvironment:
         remove_redundant_wrappers(env)
         self.env = env
         self.present: list[Hashable] = []
+        self.returning: Set[Hashable] = _NO_AGENTS
+        self._departed: Set[Hashable] = _NO_AGENTS  # agents that are done, and have not returned
         self.seed: int | None = None
         self.steps = 0
         self.reward = 0.0
@@ -165,6 +168,7 @@ class CheckedEnvironment:
         self.steps = 0
         self.reward = 0.0
         self.present = []
+        self.returning = self._departed = _NO_AGENTS
         self.participants = set()
         self._ended = set()
         self._unfinished = set()
@@ -215,6 +219,11 @@ class CheckedEnvironment:
             self._unfinished.update(playing)
             ended = [self._index[name] for name in self._unfinished & terminated]
             self._unfinished.difference_update(terminated, truncated)
+        self.returning = self.env.returned_at_once if isinstance(self.env, DictEnvironment) else _NO_AGENTS
+        if terminated or truncated or self._departed:
+            departed = {*self._departed, *terminated, *truncated}
+            self.returning = self.returning | departed.intersection(staying)
+            self._departed = departed.difference(staying)
         if len(self.participants) < len(earned):
             self.participants.update(self.present, compress(self._index, earned))
         self.present = staying

@@ -133,6 +133,11 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         )
 
     @property
+    def returning(self) -> np.ndarray:
+        """A mask (B, N) of the present agents that were terminated or truncated after their last action."""
+        return np.array([[name in copy.returning for name in self._names] for copy in self.copies])
+
+    @property
     def states(self) -> np.ndarray | None:
         """The global state of each environment, (B, S) float32; None if ``state_size`` is 0."""
         if self._state_reader is None:

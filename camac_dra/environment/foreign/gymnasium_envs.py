@@ -136,6 +136,7 @@ class DictEnvironment(GymnasiumEnvironment):
     the agents that acted, and a single flag applies to all agents.
     """
 
+    returned_at_once: set[Hashable]  # agents that were done, and came back within the latest `step`
     _early_rewards: ByAgent  # paid before the episode's first action
 
     def __init__(self, env: Any) -> None:
@@ -178,6 +179,7 @@ class DictEnvironment(GymnasiumEnvironment):
             observations.update(observed)
             infos.update(_with_masks(info))
             is_over = self._update_agents(observed, terminated, truncated)
+            self.returned_at_once = {a for a in self.agents if terminations.get(a) or truncations.get(a)}
             for flags, latest in ((terminations, terminated), (truncations, truncated)):
                 flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
                 flags.update(dict.fromkeys(self.agents, False))  # one may have left and returned
@@ -199,6 +201,7 @@ class DictEnvironment(GymnasiumEnvironment):
         self._done: set[Hashable] = set()
         self._lingering: set[Hashable] = set()  # done, but observed in the latest step
         self._early_rewards = {}
+        self.returned_at_once = set()
 
     def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
         if isinstance(rewards, Mapping):

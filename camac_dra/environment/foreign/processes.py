@@ -128,6 +128,7 @@ class ProcessInstance:
     turn_based: bool
     discounts_own_moves: bool
     process_bytes: int
+    returning: set[Hashable]
     participants: set[Hashable]
     infos: Mapping[Hashable, Any]  # their numbers, strings and arrays
     rows: np.ndarray
