@@ -190,6 +190,7 @@ def test_the_setting_replaces_the_savings_on_a_price_trace(tmp_path: Path) -> No
     files["price"].write_text("timestamp,price\n" + "".join(f"{time},{x / 10}\n" for time, x in hours))
     problem = {
         "dynamics": {"kind": "replay", "replay": {name: str(path) for name, path in files.items()}},
+        "resource_limits": {"cpu": 4.0},
         "num_agents": 2,
         "num_resources": 1,
         "max_episode_length": 8,
