@@ -9,12 +9,15 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.torch import TorchRLModule
 
 from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.models.actor import Actor
-from camac_dra.models.factory import make_actor
+from camac_dra.models.factory import has_network_class, make_actor
 from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.rllib.episodes import MASK, without_mask
 from camac_dra.rllib.scaling import make_scaler
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ModelError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ENTITY_MODELS
 
@@ -24,6 +27,7 @@ CONVOLUTION = "convolution"  # ``model.convolution``
 CRITIC = "critic"  # ``training.critic``
 NUM_AGENTS = "num_agents"  # of the environment; only the configurations with arrays supply it
 PICTURE = "picture"  # a run's `Picture` or None; its environment has scaled the pictures down already
+READS_ROWS = "reads_rows"  # the result of `reads_rows`; None until then, and missing in earlier releases
 
 FULLY_CONNECTED_TYPES = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
 
@@ -33,11 +37,46 @@ def team_of(module: TorchRLModule, picture: Picture | None) -> PolicyMapping:
     shape = tuple(without_mask(module.observation_space).shape)
     if picture is not None and len(shape) > 1:
         shape = (picture.size,)
-    rows = module.model_config.get("shows_rows", True)
+    rows = reads_rows(module)
     agents = tuple(map(str, range(module.model_config.get(NUM_AGENTS, 1))))
     return PolicyMapping(
         agents, (SHARED,), (0,) * len(agents), shape, module.action_space, rows=rows, picture=picture
     )
+
+
+def reads_rows(module: TorchRLModule) -> bool:
+    """Return whether the module takes the last column of a two-dimensional observation for a mask of rows.
+
+    The configurations with arrays ask the environment. RLlib's own give a module only its spaces, so there
+    it reads rows if it gets a `RowSpace`, or if its network cannot read the observation as a whole.
+    """
+    settings = module.model_config
+    if "shows_rows" in settings:
+        return bool(settings["shows_rows"])
+    if settings.get(READS_ROWS, True) is None:
+        space = without_mask(module.observation_space)
+        rows = isinstance(space, RowSpace) or _fails_on_whole_observation(module, tuple(space.shape))
+        module.model_config = settings | {READS_ROWS: rows}  # RLlib's checkpoints store it
+    return bool(module.model_config.get(READS_ROWS, True))
+
+
+def _fails_on_whole_observation(module: TorchRLModule, shape: tuple[int, ...]) -> bool:
+    config = network_config(module.model_config[NETWORK])
+    if len(shape) != 2 or not has_network_class(config.model):
+        return False
+    team = PolicyMapping(("0",), (SHARED,), (0,), shape, module.action_space, rows=False)
+    try:
+        make_actor(config, team, torch.Generator())  # which leaves the seeded global generator alone
+    except ModelError:
+        return True
+    return False
+
+
+def network_config(model: dict[str, Any]) -> Config:
+    """Return the `Config` used to build networks from these ``model`` settings."""
+    config = build_config({"model": model, "training": {"normalize_observations": False}})
+    # Validation turns a `ScriptPath` into a plain string.
+    return config.with_value("model.type", model.get("type", config.model.type))
 
 
 def find_picture(module: TorchRLModule, config: Config) -> Picture | None:

@@ -27,14 +27,13 @@ from camac_dra.rllib.connectors import (
     with_normalized_actions,
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.module_parts import CONVOLUTION, NETWORK
+from camac_dra.rllib.module_parts import CONVOLUTION, NETWORK, network_config, reads_rows
 from camac_dra.rllib.modules import (
     MODULES,
     BidderModule,
     NetworkModule,
     QNetworkModule,
     SoftActorCriticModule,
-    network_config,
 )
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.rllib.third_party import factory_of
@@ -96,7 +95,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     environment, connectors, mapping = _inspect_env_runner(algorithm)
     modules = _trained_modules(algorithm, mapping)
     first = next(iter(modules.values()))
-    team = replace(_with_policies(environment.team, mapping), rows=first.model_config.get("shows_rows", True))
+    team = replace(_with_policies(environment.team, mapping), rows=reads_rows(first))
     if (picture := _picture(first)) is not None:
         shape = team.observation_shape
         team = replace(team, picture=picture, observation_shape=(picture.size,), unflattened_shape=shape)
