@@ -27,6 +27,7 @@ from camac_dra.environment.dynamics_api import Dynamics, fit_to_data, make_dynam
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
 from camac_dra.environment.observations.observer import Observer, make_observer
+from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
 from camac_dra.environment.rewards.objective import Objective, drawn_weights
@@ -162,7 +163,8 @@ class VectorEnvironment:
     @property
     def single_observation_space(self) -> spaces.Box:
         """The observation space of one agent (float32)."""
-        return spaces.Box(-np.inf, np.inf, self._observer.shape, np.float32)
+        kind = RowSpace if len(self._observer.shape) == 2 else spaces.Box
+        return kind(-np.inf, np.inf, self._observer.shape, np.float32)
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
