@@ -27,7 +27,7 @@ from ray.rllib.evaluation.postprocessing import Postprocessing
 
 from camac_dra.rllib.critics import Inputs, critic_inputs
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
+from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
@@ -61,7 +61,7 @@ class _Arrays(AlgorithmConfig):
         return LearnerConnectorPipeline(connectors=[self._to_batch()])
 
     def _to_batch(self) -> ConnectorV2:
-        return ArraysToSequences()
+        return ArraysToSequences(self.gamma)
 
     @property
     def learner_class(self) -> Any:
@@ -237,9 +237,13 @@ def _common_keys(parts: list[dict[str, Any]]) -> list[str]:
 
 
 def _other_columns(episodes: ArrayEpisodes, agents: Any) -> dict[str, np.ndarray]:
-    """Return the columns (T, B, n, ...) of some agents, without their presence and their `critic_inputs`."""
-    left_out = (ACTIVE, Columns.OBS, TEAM)
+    """Return the columns (T, B, n, ...) of some agents that go into a train batch as they are."""
+    left_out = (ACTIVE, Columns.OBS, TEAM, DISCOUNTS, TRUNCATED)
     return {name: column[:, :, agents] for name, column in episodes.columns.items() if name not in left_out}
+
+
+def _optional_column(episodes: ArrayEpisodes, name: str, agents: Any, default: Any) -> Any:
+    return episodes.columns[name][:, :, agents] if name in episodes.columns else default
 
 
 class ArraysToBatch(ConnectorV2):
@@ -247,7 +251,8 @@ class ArraysToBatch(ConnectorV2):
 
     def __init__(self, gamma: float, lambda_: float) -> None:
         super().__init__()
-        self._discounts = {"gamma": gamma, "gae_lambda": lambda_}
+        self._gamma = gamma
+        self._lambda = lambda_
 
     def __call__(
         self, *, rl_module: Any, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
@@ -290,9 +295,16 @@ class ArraysToBatch(ConnectorV2):
 
         if hasattr(module, "compute_values"):  # a heuristic has no critic
             estimated = values(steps, 3)
-            rewards, terminated = arrays[Columns.REWARDS], arrays[Columns.TERMINATEDS]
             advantages = generalized_advantages(
-                rewards, estimated, values(finals, 2), terminated, episodes.done, active, **self._discounts
+                arrays[Columns.REWARDS],
+                estimated,
+                values(finals, 2),
+                arrays[Columns.TERMINATEDS],
+                episodes.done,
+                active,
+                gamma=_optional_column(episodes, DISCOUNTS, agents, self._gamma),
+                gae_lambda=self._lambda,
+                truncated=_optional_column(episodes, TRUNCATED, agents, None),
             )
             arrays[Postprocessing.ADVANTAGES] = advantages
             arrays[Postprocessing.VALUE_TARGETS] = advantages + estimated[:-1]
@@ -304,9 +316,16 @@ class ArraysToBatch(ConnectorV2):
 class ArraysToSequences(ConnectorV2):
     """Connector that builds the V-trace train batch for APPO and IMPALA.
 
-    Each agent's steps occupy consecutive rows of the batch. Every episode or rollout fragment is followed by
-    an extra row that holds its final observation.
+    Each agent's steps occupy consecutive rows of the batch. Every episode, rollout fragment or truncation of
+    the agent is followed by an extra row that holds its final observation.
+
+    RLlib's losses discount a row by ``gamma * (1 - terminated)``. For any other discount across an absence,
+    ``terminated`` therefore holds the number that gives it.
     """
+
+    def __init__(self, gamma: float = 1.0) -> None:
+        super().__init__()
+        self._gamma = gamma
 
     def __call__(
         self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], rl_module: Any = None, **kwargs: Any
@@ -326,7 +345,11 @@ class ArraysToSequences(ConnectorV2):
         ends = episodes.done.copy()  # (T, B)
         ends[-1] = True
         columns = _other_columns(episodes, agents) | {Columns.LOSS_MASK: np.ones_like(active)}
-        kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, n, 2)
+        if DISCOUNTS in episodes.columns and self._gamma:
+            continuing = ~columns[Columns.TERMINATEDS] * episodes.columns[DISCOUNTS][:, :, agents]
+            columns[Columns.TERMINATEDS] = (1.0 - continuing / self._gamma).astype(np.float32)
+        is_last = ends[..., None] | _optional_column(episodes, TRUNCATED, agents, np.zeros_like(active))
+        kept = np.stack([active, is_last], axis=-1)  # (T, B, n, 2)
         rows = kept.transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
         def interleave(steps: np.ndarray, following: np.ndarray) -> np.ndarray:

@@ -17,7 +17,7 @@ from ray.rllib.core.rl_module.rl_module import RLModule
 from camac_dra.models.scaling import stack_scalers
 from camac_dra.rllib.episodes import JOINT, TEAM, ArrayEpisodes
 from camac_dra.rllib.modules import NetworkModule
-from camac_dra.training.algorithms.learner import as_tensor
+from camac_dra.training.algorithms.learner import as_tensor, moved_steps
 from camac_dra.training.algorithms.ppo import self_features
 
 Inputs = dict[str, np.ndarray]  # by column
@@ -46,7 +46,8 @@ def critic_inputs(rl_module: Any, name: str, episodes: ArrayEpisodes, agents: An
     steps[JOINT] = joint(observations, assignment)[:, :, None].repeat(count, axis=2)
     finals[JOINT] = joint(episodes.finals, assignment[:-1][episodes.done])[:, None].repeat(count, axis=1)
     if TEAM in episodes.columns:
-        steps[JOINT][[0, -1]] = joint(episodes.columns[TEAM][:, :, agents], assignment[[0, -1], :, None])
+        moved = moved_steps(episodes.held_steps)
+        steps[JOINT][moved] = joint(episodes.columns[TEAM][:, :, agents], assignment[moved, :, None])
     return steps, finals
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from collections.abc import Hashable, Mapping, Sequence
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
 
@@ -37,7 +38,7 @@ from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import shuffle_instances
 from camac_dra.rllib.critics import has_centralized_critic
-from camac_dra.rllib.episodes import ACTIVE, MASK, TEAM, ArrayEpisodes
+from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.rllib.internals import (
     log_episode,
@@ -50,7 +51,8 @@ from camac_dra.rllib.internals import (
 from camac_dra.rllib.refusals import check_actions, check_module
 from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
 from camac_dra.rllib.third_party import factory_of, is_vectorized
-from camac_dra.training.rollout.credit import RewardCredit, team_column
+from camac_dra.training.algorithms.learner import moved_steps
+from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -227,53 +229,64 @@ class ArrayEnvRunner(ReportingEnvRunner):
         set_needs_reset(self, by_episode)
         target = int(num_episodes or num_timesteps or 0)
         by_agent = self.config.count_steps_by == "agent_steps"
-        columns: list[dict[str, np.ndarray]] = []
-        observation_steps = [self._observations]
+        outputs: list[dict[str, np.ndarray]] = []
+        observations = [self._observations]
+        results: list[StepResult] = []
         assignments = []
-        done: list[np.ndarray] = []
-        finals = [self._observations[:0]]
         count = 0
         while count < target:
             masks = getattr(core, "action_masks", None)  # (B, N, A)
-            outputs = self._compute_actions(observation_steps[-1], masks, explore, len(done) * self.num_envs)
-            result = self.env.step(self._to_env_actions(outputs[Columns.ACTIONS]))
-            rewards = result.rewards.astype(np.float32)
-            outcomes = {
-                Columns.REWARDS: rewards,
-                Columns.TERMINATEDS: result.terminated,
-                ACTIVE: result.active,
-            }
-            columns.append(outputs | outcomes)
+            steps_done = len(results) * self.num_envs
+            outputs.append(self._compute_actions(observations[-1], masks, explore, steps_done))
+            result = self.env.step(self._to_env_actions(outputs[-1][Columns.ACTIONS]))
             assignments.append(self._running.assignment)
-            done.append(result.done)
-            if result.final_observations is not None:
-                finals.append(result.final_observations)
             self._track_episodes(result)
             self.env.restart(result)
-            observation_steps.append(result.observations.copy())
+            observations.append(result.observations.copy())
+            results.append(replace(result, observations=observations[-1], info={}))
             steps = int(result.active.sum()) if by_agent else self.num_envs
             count += int(result.done.sum()) if by_episode else steps
-        self._observations = observation_steps[-1]
-        if not done:
+        self._observations = observations[-1]
+        if not results:
             return []
-        stacked, ends = _stack(columns), np.stack(done)
-        stacked[Columns.OBS] = np.stack(observation_steps)
-        stacked[WEIGHTS_SEQ_NO] = np.full(stacked[ACTIVE].shape, self.metrics.peek(WEIGHTS_SEQ_NO), np.int32)
-        if self._credit is not None:
-            decisions = {name: column for name, column in stacked.items() if name not in outcomes}
-            rewards, terminated, active = (stacked[name] for name in outcomes)
-            centralized = any(map(has_centralized_critic, self.module.values()))
-            team = team_column(stacked[Columns.OBS], active, core.present) if centralized else None
-            decisions |= {} if team is None else {TEAM: team}
-            self._credit.assign(decisions, rewards, terminated, active, ends, core.present)
-            stacked |= {} if team is None else {TEAM: team[[0, -1]]}
-        if by_episode:  # only whole episodes count
-            stacked[ACTIVE] &= np.logical_or.accumulate(ends[::-1])[::-1, :, None]
-        modules = self._running.modules
-        episodes = ArrayEpisodes(stacked, ends, np.concatenate(finals), modules, np.stack(assignments))
+        decisions = _stack(outputs) | {Columns.OBS: np.stack(observations)}
+        episodes = self._to_episodes(decisions, results, np.stack(assignments), whole=by_episode)
         by_module = {name: len(rows) for name, rows in episodes.agent_episodes.items()}
-        self._log_step_counts(len(episodes), stacked[ACTIVE].sum((0, 1)).tolist(), by_module)
+        self._log_step_counts(len(episodes), episodes.columns[ACTIVE].sum((0, 1)).tolist(), by_module)
         return [episodes]
+
+    def _to_episodes(
+        self, columns: dict[str, np.ndarray], results: list[StepResult], assignment: np.ndarray, whole: bool
+    ) -> ArrayEpisodes:
+        """Join the ``columns`` of decisions with their outcomes, optionally only of ``whole`` episodes."""
+        outcomes = Outcomes.of(results)
+        columns[WEIGHTS_SEQ_NO] = np.full(outcomes.active.shape, self.metrics.peek(WEIGHTS_SEQ_NO), np.int32)
+        if self._credit is not None:
+            present = self.env.core.present
+            centralized = any(map(has_centralized_critic, self.module.values()))
+            team = team_column(columns[Columns.OBS], outcomes.active, present) if centralized else None
+            columns |= {} if team is None else {TEAM: team}
+            columns, outcomes = self._credit.assign(columns, outcomes, present)
+            columns |= {} if team is None else {TEAM: columns[TEAM][moved_steps(outcomes.held_steps)]}
+        if whole:
+            outcomes.active &= np.logical_or.accumulate(outcomes.done[::-1])[::-1, :, None]
+        by_name = {
+            Columns.REWARDS: outcomes.rewards,
+            Columns.TERMINATEDS: outcomes.terminated,
+            ACTIVE: outcomes.active,
+            DISCOUNTS: outcomes.discounts,
+            TRUNCATED: outcomes.truncated,
+        }
+        columns |= {name: column for name, column in by_name.items() if column is not None}
+        finals = [result.final_observations for result in results if result.final_observations is not None]
+        return ArrayEpisodes(
+            columns,
+            outcomes.done,
+            np.concatenate([self._observations[:0], *finals]),
+            self._running.modules,
+            np.pad(assignment, ((outcomes.held_steps, 0), (0, 0), (0, 0)), mode="edge"),
+            outcomes.held_steps,
+        )
 
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
         """Convert the policy's actions (B, N, ...) to the range that the environment accepts.

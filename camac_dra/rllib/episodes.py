@@ -19,7 +19,9 @@ from camac_dra.utils.errors import CapabilityError
 ACTIVE = "active"  # column: whether an agent took part in a step
 MASK = "action_mask"  # column, or entry of a Dict observation: which actions are valid
 JOINT = "joint"  # column of a train batch: the scaled features of all agents, for a centralised critic
-TEAM = "team"  # column (2, B, N, N, ...): `Fragment.team_observations`, if a centralised critic needs them
+TEAM = "team"  # column: `Fragment.team_observations`, if a centralised critic needs them
+DISCOUNTS = "agent_discounts"  # column: `Fragment.discounts`, unless all are gamma
+TRUNCATED = "agent_truncated"  # column: `Fragment.truncated`, if any agent was
 LOWER_BIDS = "lower_bids"  # column in auctions: the number of following rows that belong to the same conflict
 
 
@@ -49,6 +51,7 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         finals: (D, N, ...) final observations of those episodes, ordered by (step, environment).
         modules: (M,) module IDs.
         assignment: (T, B, N) each agent's index into ``modules``, which is constant within an episode.
+        held_steps: the number of first steps that hold only rows of earlier samples; see `RewardCredit`.
     """
 
     def __init__(
@@ -58,6 +61,7 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         finals: np.ndarray,
         modules: Sequence[str],
         assignment: np.ndarray,
+        held_steps: int = 0,
     ) -> None:
         """Store the sampled arrays."""
         self.columns = columns
@@ -65,6 +69,7 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         self.finals = finals
         self.modules = tuple(modules)
         self.assignment = assignment
+        self.held_steps = held_steps
         active = columns[ACTIVE]
         shared = len(modules) == 1
         rows = [np.count_nonzero(active)] if shared else np.bincount(assignment[active], None, len(modules))
@@ -95,11 +100,11 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         return controls
 
     def __len__(self) -> int:
-        """Return the number of environment steps, T * B."""
-        return int(self.done.size)
+        """Return the number of environment steps that were played."""
+        return int(self.done[self.held_steps :].size)
 
     def env_steps(self) -> int:
-        """Return the number of environment steps, T * B."""
+        """Return the number of environment steps that were played."""
         return len(self)
 
     def agent_steps(self) -> int:
@@ -116,14 +121,13 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         A bound between 1 and T - 1 is rounded up instead, so ``0:5`` selects the first environment. An empty
         result would make RLlib loop forever, since it slices until each learner has enough steps.
         """
-        steps = len(self.done) or 1
+        steps = len(self.done) - self.held_steps or 1
         first, last = (bound and max(1, bound // steps) for bound in (slice_.start, slice_.stop))
         envs = slice(first, last)
         selected = np.isin(np.nonzero(self.done)[1], np.arange(self.done.shape[1])[envs])  # (D,)
         columns = {name: column[:, envs] for name, column in self.columns.items()}
-        return ArrayEpisodes(
-            columns, self.done[:, envs], self.finals[selected], self.modules, self.assignment[:, envs]
-        )
+        done, assignment = self.done[:, envs], self.assignment[:, envs]
+        return ArrayEpisodes(columns, done, self.finals[selected], self.modules, assignment, self.held_steps)
 
     def __getitem__(self, item: Any) -> ArrayEpisodes:
         """Delegate to `slice`."""

@@ -19,7 +19,7 @@ from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv, Petting
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, gymnasium_envs
 from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker, placed
 from camac_dra.environment.foreign.spaces import CommonSpaces
-from camac_dra.training.rollout.credit import RewardCredit
+from camac_dra.training.rollout.credit import Outcomes, RewardCredit
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment import rllib_apis
 from tests.environment.other_apis import Keyed, make_keyed
@@ -223,6 +223,15 @@ def test_agent_that_is_done_returns_after_a_gap_even_if_nobody_acts_in_it():
     assert simulator.acted == ["ab", "b", "b", "b", "a", "", "a"]
 
 
+def test_agent_that_returns_in_the_same_step_still_ends_its_trajectory():
+    steps = [("", {"a": 1}, {"a": True, **GO_ON}, {}), ("a", {}, GO_ON, {}), ("", {"a": 5}, END, {})]
+    _, results = play(*steps, first="a")
+    credit = RewardCredit(ForeignVectorEnvironment(partial(Scripted, {})), gamma=0.5)
+    _, outcomes = credit.assign({}, Outcomes.of(results), results[-1].present)
+    assert outcomes.rewards[outcomes.active].tolist() == [1, 5]
+    assert outcomes.terminated[outcomes.active].tolist() == [True, True]
+
+
 def test_termination_outlasts_steps_without_actors():
     _, results = play(("", {}, {"a": True}, {}), ("b", {}, {"a": False}, {}), ("b", {"b": 0}, {}, END))
     assert results[0].terminated.tolist() == [[True, False, False]]
@@ -256,14 +265,11 @@ def test_environment_in_which_nobody_acts_again_is_stopped(monkeypatch):
 def test_turns_are_discounted_per_own_move_and_rewards_while_waiting_count():
     steps = [("b", {}, {}, {}), ("c", {"a": 1}, {}, {}), ("a", {"a": 2}, {}, {}), ("", {"b": -4}, END, {})]
     _, results = play(*steps, first="a")
-    rewards, terminated, active, done = (
-        np.stack([getattr(result, name) for result in results])
-        for name in ("rewards", "terminated", "active", "done")
-    )
     credit = RewardCredit(ForeignVectorEnvironment(partial(Scripted, {})), gamma=0.5)
-    assert credit.assign({}, rewards, terminated, active, done, results[-1].present) is None
-    assert rewards[active].tolist() == [3, -4, 0, 0]
-    assert terminated[active].tolist() == [False, True, True, True]
+    _, outcomes = credit.assign({}, Outcomes.of(results), results[-1].present)
+    assert outcomes.discounts is None
+    assert outcomes.rewards[outcomes.active].tolist() == [3, -4, 0, 0]
+    assert outcomes.terminated[outcomes.active].tolist() == [False, True, True, True]
 
 
 def test_baseline_sees_the_environment_and_its_common_infos():

@@ -107,6 +107,7 @@ class Transition:
     rewards: list[float]  # (N,)
     terminated: list[int]  # indices of agents
     truncated: bool  # whether any agent was truncated
+    truncated_agents: list[int]  # indices of those that the environment flagged
 
 
 class CheckedEnvironment:
@@ -116,7 +117,7 @@ class CheckedEnvironment:
 
     An agent is present if it is in ``env.agents`` and has not been terminated or truncated. A terminated or
     truncated agent may remain in ``env.agents``. Such an agent becomes present again only when a later step
-    reports it as neither terminated nor truncated.
+    reports it as neither terminated nor truncated. A `DictEnvironment` lists only present agents.
 
     The episode is over when no agent is present, or after ``max_steps``.
 
@@ -203,7 +204,7 @@ class CheckedEnvironment:
             earned = self._read_rewards(rewards, playing)
             terminated, truncated = self._read_ends(terminations, truncations)
             staying = self._listed_agents()
-            if terminated or truncated or self._ended:
+            if (terminated or truncated or self._ended) and not isinstance(self.env, DictEnvironment):
                 unreported = self._ended - terminations.keys() - truncations.keys()
                 self._ended = (unreported | terminated | truncated).intersection(staying)
                 staying = [name for name in staying if name not in self._ended]
@@ -214,21 +215,22 @@ class CheckedEnvironment:
             self._read_observations(staying, cut)
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
-        ended = []
+        ended, cut_off = [], []
         if terminated or truncated or staying != playing:
             self._unfinished.update(playing)
             ended = [self._index[name] for name in self._unfinished & terminated]
+            cut_off = [self._index[name] for name in self._unfinished & truncated]
             self._unfinished.difference_update(terminated, truncated)
-        self.returning = self.env.returned_at_once if isinstance(self.env, DictEnvironment) else _NO_AGENTS
+        self.returning = _NO_AGENTS
         if terminated or truncated or self._departed:
             departed = {*self._departed, *terminated, *truncated}
-            self.returning = self.returning | departed.intersection(staying)
+            self.returning = departed.intersection(staying)
             self._departed = departed.difference(staying)
         if len(self.participants) < len(earned):
             self.participants.update(self.present, compress(self._index, earned))
         self.present = staying
         self.reward += sum(earned)
-        return Transition(earned, ended, bool(cut))
+        return Transition(earned, ended, bool(cut), cut_off)
 
     def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
         """Call ``reset`` or ``step`` on the environment and check that it returns the expected dicts."""

@@ -229,6 +229,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         active = self._present.copy()
         rewards = [[0.0] * len(self._names)] * self.num_envs  # (B, N)
         terminated = np.zeros(active.shape, bool)  # (B, N)
+        truncated_agents = None  # (B, N)
         truncated = np.zeros(self.num_envs, bool)  # (B,)
         done = np.zeros(self.num_envs, bool)  # (B,)
         final = []
@@ -241,6 +242,9 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             rewards[env_index] = transition.rewards
             if transition.terminated:
                 terminated[env_index, transition.terminated] = True
+            if transition.truncated_agents and env.present:
+                truncated_agents = np.zeros_like(active) if truncated_agents is None else truncated_agents
+                truncated_agents[env_index, transition.truncated_agents] = True
             if env.present:
                 continue
             env.check_finite()
@@ -273,6 +277,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             final_masks=np.stack(masks) if masks else None,
             final_states=np.stack(states) if states else None,
             episodes=episodes,
+            truncated_agents=truncated_agents,
         )
 
     def _finite_observations(self) -> np.ndarray:

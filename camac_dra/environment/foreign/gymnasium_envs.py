@@ -136,7 +136,6 @@ class DictEnvironment(GymnasiumEnvironment):
     the agents that acted, and a single flag applies to all agents.
     """
 
-    returned_at_once: set[Hashable]  # agents that were done, and came back within the latest `step`
     _early_rewards: ByAgent  # paid before the episode's first action
 
     def __init__(self, env: Any) -> None:
@@ -161,7 +160,7 @@ class DictEnvironment(GymnasiumEnvironment):
         return observations, _with_masks(infos)
 
     def step(self, actions: ByAgent) -> Any:
-        """Advance until an agent must act or the episode ends."""
+        """Advance until an agent must act or the episode ends. An agent may be done, and have returned."""
         if not self._follows_rllib:  # Gymnasium's Dict has no action that leaves an agent out
             actions = {**{a: _placeholder(self._action_spaces[a]) for a in self._done}, **actions}
         rewards, self._early_rewards = self._early_rewards, {}
@@ -179,10 +178,8 @@ class DictEnvironment(GymnasiumEnvironment):
             observations.update(observed)
             infos.update(_with_masks(info))
             is_over = self._update_agents(observed, terminated, truncated)
-            self.returned_at_once = {a for a in self.agents if terminations.get(a) or truncations.get(a)}
             for flags, latest in ((terminations, terminated), (truncations, truncated)):
                 flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
-                flags.update(dict.fromkeys(self.agents, False))  # one may have left and returned
             if is_over or self.agents:
                 if earlier_infos:
                     infos[MERGED_STEPS] = [*earlier_infos, info or {}]
@@ -201,7 +198,6 @@ class DictEnvironment(GymnasiumEnvironment):
         self._done: set[Hashable] = set()
         self._lingering: set[Hashable] = set()  # done, but observed in the latest step
         self._early_rewards = {}
-        self.returned_at_once = set()
 
     def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
         if isinstance(rewards, Mapping):

@@ -56,6 +56,9 @@ class Fragment:
     only rows that are ``active`` are samples. ``observations`` and ``masks`` (of valid actions) start with
     (T + 1, B, N). Where ``done`` (T, B) is set, the next observation belongs to a new episode, and the last
     one of the old episode is in ``final_observations``. Both hold only `Learner.stored_features`.
+
+    In a third-party environment, an agent's rows may come from earlier fragments; see `RewardCredit`. The
+    first ``held_steps`` of the T steps hold only such rows.
     """
 
     observations: np.ndarray  # (T + 1, B, N, *shape) float32 or uint8; the last row follows the last step
@@ -82,16 +85,20 @@ class Fragment:
     global_states: np.ndarray | None = None  # (T + 1, B, S), if `Learner.uses_global_state` and there is one
     final_global_states: np.ndarray | None = None  # (D, S)
     discounts: np.ndarray | None = None  # (T, B, N) until the agent's next action; None if all are gamma
-    # (2, B, N, N, *shape) all agents' observations at the time of each agent's first and last row. Set for a
-    # centralised critic if those rows can belong to other steps, because an agent was absent.
+    # (held_steps + 2, B, N, N, *shape) all agents' observations at the time of each agent's rows in the
+    # `moved_steps`. Set for a centralised critic if an agent was absent, so that rows may have moved.
     team_observations: np.ndarray | None = None
     warnings: tuple[str, ...] = ()  # about the environment, for the main process to log
     work_time: WorkTime = field(default_factory=WorkTime)  # of a worker, since its previous fragment
+    # (T, B, N) bool, whether the next observation is the last of an agent that was truncated before its
+    # episode ended. The agent's latest action bootstraps from it. None if there is no such agent.
+    truncated: np.ndarray | None = None
+    held_steps: int = 0
 
     @property
     def env_steps(self) -> int:
-        """The number of environment steps, T * B."""
-        return int(self.done.size)
+        """The number of environment steps that were played."""
+        return int(self.done[self.held_steps :].size)
 
     @property
     def agent_steps(self) -> int:
@@ -103,6 +110,11 @@ class Fragment:
         observations = self.observations[:-1, :, agents]
         active = self.active[:, :, agents]
         return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]
+
+
+def moved_steps(held_steps: int) -> list[int]:
+    """Return the steps that may hold rows of other steps: the held ones, the first played, and the last."""
+    return [*range(held_steps + 1), -1]
 
 
 class Learner(ABC, Generic[PolicyT]):

@@ -18,7 +18,7 @@ import numpy as np
 import torch
 
 from camac_dra.models.actor import Actor
-from camac_dra.models.distributions import MASKED_LOGIT, ActionDistribution, factored_head
+from camac_dra.models.distributions import ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stack_scalers
 from camac_dra.models.stacking import ACTING_PARTS, can_stack, from_rows, plan_stacks, stack_actors, to_rows
@@ -36,6 +36,7 @@ from camac_dra.training.algorithms.learner import (
     Learner,
     UpdateMetrics,
     as_tensor,
+    moved_steps,
     name_policy_in_errors,
     total_env_steps,
 )
@@ -94,10 +95,10 @@ class ActorCritic(Actor):
         else:
             features = self.torso(x)
         inputs = self.from_features(features)  # (O, rows)
-        if masks is not None:
-            inputs = inputs.masked_fill(~masks.t(), MASKED_LOGIT)
         values = self.values(features if self.critic_uses_hidden_state else x, joint)
-        return self.head.distribution(inputs), values
+        if masks is None:
+            return self.head.distribution(inputs), values
+        return self.head.masked_distribution(inputs, masks.t()), values
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
         """Return the critic's value estimates for a batch.
@@ -408,6 +409,7 @@ def compute_targets(
         active,
         gamma=gamma if fragment.discounts is None else fragment.discounts[:, :, agents],
         gae_lambda=gae_lambda,
+        truncated=None if fragment.truncated is None else fragment.truncated[:, :, agents],
     )
     if not np.isfinite(advantages[active]).all():
         raise TrainingDivergedError(
@@ -446,14 +448,14 @@ def _flatten_steps(
 def _fragment_inputs(
     policy: ActorCritic, fragment: Fragment, agents: slice | np.ndarray, team_scaler: ObservationScaler | None
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return a fragment's `_scaled_inputs`, with its ``team_observations`` in the first and last step."""
+    """Return a fragment's `_scaled_inputs`, with its ``team_observations`` in the `moved_steps`."""
     x, joint = _scaled_inputs(policy, fragment.observations, agents, team_scaler)
     if joint is not None and fragment.team_observations is not None:
-        teams = fragment.team_observations[:, :, agents]  # (2, B, n, N, *shape)
-        _, edges = _scaled_inputs(policy, teams.reshape(2, -1, *teams.shape[3:]), slice(1), team_scaler)
-        assert edges is not None
+        teams = fragment.team_observations[:, :, agents]  # (steps, B, n, N, *shape)
+        _, moved = _scaled_inputs(policy, teams.reshape(1, -1, *teams.shape[3:]), slice(1), team_scaler)
+        assert moved is not None
         joint = joint.clone()
-        joint[0], joint[-1] = edges.reshape(2, *joint.shape[1:])
+        joint[moved_steps(fragment.held_steps)] = moved.reshape(-1, *joint.shape[1:])
     return x, joint
 
 
@@ -531,6 +533,7 @@ def generalized_advantages(
     *,
     gamma: float | np.ndarray,
     gae_lambda: float,
+    truncated: np.ndarray | None = None,
 ) -> np.ndarray:
     """Return generalised advantage estimates (T, B, N) float32 (Schulman et al. 2016).
 
@@ -541,7 +544,8 @@ def generalized_advantages(
     final observations of the D finished episodes, ordered by (t, env). ``gamma`` may be (T, B, N) too.
 
     If an agent terminates, its return is not bootstrapped. If its episode is truncated, the return is
-    bootstrapped from the episode's final observation. Advantages never carry over between episodes.
+    bootstrapped from the episode's final observation. Where only the agent is ``truncated`` (T, B, N), it
+    is bootstrapped from the next step's value. Advantages never carry over any of these ends.
 
     Steps in which an agent is inactive are skipped, and the results for those steps are undefined. For
     example, if an agent acts in steps 2 and 5 only, step 5 is treated as directly following step 2, with no
@@ -558,6 +562,9 @@ def generalized_advantages(
     for t in range(len(rewards) - 1, -1, -1):
         value[done[t]] = final_values[first[t] : first[t + 1]]
         advantage[done[t]] = 0.0
+        if truncated is not None:
+            value[truncated[t]] = values[t + 1][truncated[t]]
+            advantage[truncated[t]] = 0.0
         nonterminal = ~terminated[t]
         discount = gamma[t] if isinstance(gamma, np.ndarray) else gamma
         estimate = rewards[t] + discount * nonterminal * (value + gae_lambda * advantage) - values[t]

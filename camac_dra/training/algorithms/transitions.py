@@ -37,15 +37,16 @@ class _Links:
 def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
     """Return an ``n``-step transition for each step in which one of ``agents`` acted.
 
-    If the episode or fragment ends within ``n`` steps, the transition stops at that point and bootstraps from
-    its last observation. Steps in which the agent is inactive are skipped. `Fragment.discounts` takes
-    precedence over ``gamma``.
+    If the agent is truncated, or the episode or fragment ends, within ``n`` steps, the transition stops at
+    that point and bootstraps from its last observation. Steps in which the agent is inactive are skipped.
+    `Fragment.discounts` takes precedence over ``gamma``.
     """
     rewards, terminated, active = (
         column[:, :, agents] for column in (fragment.rewards, fragment.terminated, fragment.active)
     )
     discounts = gamma if fragment.discounts is None else fragment.discounts[:, :, agents]
-    links = _link(rewards, terminated, active, fragment.done, n, discounts)
+    truncated = None if fragment.truncated is None else fragment.truncated[:, :, agents]
+    links = _link(rewards, terminated, active, fragment.done, n, discounts, truncated)
     observations = fragment.observations[:, :, agents]  # (T + 1, B, m, *shape)
     masks = None
     if fragment.masks is not None:
@@ -110,9 +111,10 @@ def _link(
     done: np.ndarray,
     n: int,
     gamma: float | np.ndarray,
+    truncated: np.ndarray | None = None,
 ) -> _Links:
     """Follow each active row of the columns (T, B, m) for up to ``n`` steps."""
-    next_index, successors = _successors(terminated, active, done)
+    next_index, successors = _successors(terminated, truncated, active, done)
     rows = np.flatnonzero(active)
     step_rewards = rewards.reshape(-1, *rewards.shape[3:])  # (rows,) or (rows, C)
     last = rows
@@ -129,7 +131,7 @@ def _link(
 
 
 def _successors(
-    terminated: np.ndarray, active: np.ndarray, done: np.ndarray
+    terminated: np.ndarray, truncated: np.ndarray | None, active: np.ndarray, done: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return two index arrays that link each step of an agent to its next observation and its next action.
 
@@ -140,7 +142,7 @@ def _successors(
     flattened observations, followed by the final observations of the finished episodes.
 
     The second array holds the index of the next row in which the same agent acts. The index is -1 if the
-    episode or the fragment ends before the agent acts again.
+    agent leaves, or the episode or the fragment ends, before the agent acts again.
     """
     steps, num_envs, num_agents = active.shape
     indices = np.arange((steps + 1) * num_envs * num_agents).reshape(steps + 1, num_envs, num_agents)
@@ -154,6 +156,9 @@ def _successors(
         ended = done[t]
         next_observation[ended] = finals[first[t] : first[t + 1]]
         next_row[ended] = -1
+        if truncated is not None:
+            next_observation[truncated[t]] = indices[t + 1][truncated[t]]
+            next_row[truncated[t]] = -1
         next_observations[t] = next_observation
         successors[t] = np.where(terminated[t], -1, next_row)
         next_observation = np.where(active[t], indices[t], next_observation)

@@ -1,40 +1,86 @@
 """Assigns the rewards of a third-party environment to the actions that preceded them.
 
-Axes: T steps, B environments, N agents.
+A trajectory is an agent's actions from its arrival to its termination, its truncation or the episode's end.
+
+Axes: T steps, B environments, N agents, H steps added in front for held actions.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, fields
 from typing import Any
 
 import numpy as np
 
 from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.training_view import TrainingView
+from camac_dra.environment.vector_api import StepResult
+from camac_dra.migrations.held_actions import read_held_actions
+from camac_dra.training.rollout.backlog import Backlog, Columns
+from camac_dra.utils.config.validation import warn_once
 
+SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
 _NO_STEP = -1
+
+# The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the backlog
+_REWARDS = "outcome/rewards"
+_DISCOUNTS = "outcome/discounts"
+_TERMINATED = "outcome/terminated"
+_ACTIVE = "outcome/active"
+_FINAL = "outcome/final"  # whether the row holds a truncated agent's final observation
+
+
+@dataclass
+class Outcomes:
+    """The results of a fragment's steps. The attributes are those of a `Fragment`."""
+
+    rewards: np.ndarray  # (T, B, N, ...) float32
+    terminated: np.ndarray  # (T, B, N) bool
+    active: np.ndarray  # (T, B, N) bool
+    done: np.ndarray  # (T, B) bool
+    truncated: np.ndarray | None = None  # (T, B, N) bool
+    discounts: np.ndarray | None = None  # (T, B, N)
+    held_steps: int = 0
+
+    @classmethod
+    def of(cls, results: Sequence[StepResult]) -> Outcomes:
+        """Return the outcomes in the steps in which they occurred."""
+        truncations = [result.truncated_agents for result in results]
+        active = np.stack([result.active for result in results])
+        truncated = None
+        if any(flags is not None for flags in truncations):
+            truncated = np.stack([np.zeros_like(active[0]) if f is None else f for f in truncations])
+        return cls(
+            rewards=np.stack([result.rewards for result in results], dtype=np.float32),
+            terminated=np.stack([result.terminated for result in results]),
+            active=active,
+            done=np.stack([result.done for result in results]),
+            truncated=truncated,
+        )
 
 
 @dataclass
 class _Accounts:
-    """Each agent's rewards since its latest action. The arrays start with the axes (B, N)."""
+    """Each agent's state in its running episode. The arrays have the shape (B, N)."""
 
-    rewards: np.ndarray  # weighted by the discounts at which they were paid
-    discounts: np.ndarray  # the weight of the next reward
-    terminated: np.ndarray  # bool
-    held: np.ndarray  # bool, whether the action is from an earlier fragment
-    rows: dict[str, np.ndarray] = field(default_factory=dict)  # of the held actions, by column
-    agents_leave: bool = False  # whether a truncated episode has ever lacked one of its agents
+    early_rewards: np.ndarray  # from before its first action
+    weights: np.ndarray  # of its next reward
+    terminated: np.ndarray  # bool, since its latest action
+    left: np.ndarray  # bool, terminated or truncated since its latest action
+    num_actions: np.ndarray  # in its trajectory
 
 
 class RewardCredit:
     """Credits each reward to its recipient's latest action, also while the agent waits or after it has left.
 
-    An action's outcome is open until the agent is about to act again, or the episode ends. If a fragment ends
-    before that, the action is held back. It is released in the first step of the fragment in which its
-    outcome is settled; that row is free, because the agent is absent then.
+    An action's outcome is open until the agent is about to act again or leaves, or the episode ends. If a
+    fragment ends before that, the action is held back, and so is the rest of a short trajectory. They are
+    released with the fragment in which the outcome is settled.
+
+    If the environment pays agents that have left, their whole trajectories are held until they return or the
+    episode ends. RLlib and turn-based games forbid such payments, so there holding starts with the first one.
+    Elsewhere it lasts until an episode has shown that there are none.
 
     An agent's own rewards from before its first action go to that action. Team rewards count from its first
     action to the end of the episode.
@@ -48,7 +94,10 @@ class RewardCredit:
         # A team needs one clock, or its members would gain by leaving. A round counts as one step.
         self._by_step = self._team_reward or not env.discounts_own_moves
         self._step_discount = gamma ** (1 / len(env.agent_ids)) if env.turn_based else gamma
-        self._initial_discount = 0.0 if self._team_reward else 1.0
+        self._initial_weight = 0.0 if self._team_reward else 1.0
+        self._pays_leavers = self._team_reward
+        self._may_pay_leavers = not env.discounts_own_moves
+        self._agents_leave = False  # whether a truncated episode has ever lacked one of its agents
         self.reset()
 
     @classmethod
@@ -58,118 +107,203 @@ class RewardCredit:
 
     def reset(self) -> None:
         """Forget the running episodes."""
+        self._backlog = Backlog()
         self._accounts = _Accounts(
-            rewards=np.zeros(self._shape),
-            discounts=np.full(self._shape, self._initial_discount),
+            early_rewards=np.zeros(self._shape),
+            weights=np.full(self._shape, self._initial_weight),
             terminated=np.zeros(self._shape, bool),
-            held=np.zeros(self._shape, bool),
+            left=np.zeros(self._shape, bool),
+            num_actions=np.zeros(self._shape, int),
         )
 
     def assign(
-        self,
-        columns: Mapping[str, np.ndarray],
-        rewards: np.ndarray,
-        terminated: np.ndarray,
-        active: np.ndarray,
-        done: np.ndarray,
-        present: np.ndarray,
-    ) -> np.ndarray | None:
-        """Rewrite the next fragment in place, so that each active row holds an action and its whole outcome.
+        self, decisions: Mapping[str, np.ndarray], paid: Outcomes, present: np.ndarray
+    ) -> tuple[Columns, Outcomes]:
+        """Return the next fragment, rearranged so that each active row holds an action and its whole outcome.
 
         Args:
-            columns: the (T, B, N, ...) arrays that describe an action. If one has T + 1 steps, its last step
-                gets the entry of a held action, from which the agent's previous action then bootstraps.
-            rewards: (T, B, N) as they were paid.
-            terminated: (T, B, N) bool.
-            active: (T, B, N) bool, the agents that acted.
-            done: (T, B) bool, whether the episode ended.
+            decisions: the (T, B, N, ...) arrays that describe an action; they may be overwritten. If one has
+                T + 1 steps, its last step gets the first held row, from which the previous action bootstraps.
+            paid: the outcomes in the steps in which they occurred.
             present: (B, N) bool, the agents that act after the last step.
 
         Returns:
-            The discount (T, B, N) from each action to the agent's next one, or None if all are gamma.
+            The decisions and the outcomes, with H more steps in front.
         """
-        if self._is_settled() and all(map(_is_unanimous, (active, terminated, present))):
-            return None
+        if self._is_simultaneous(paid, present):
+            self._count_actions(paid)
+            return dict(decisions), paid
+        start = self._backlog.num_steps
+        rows = self._backlog.prepend({**decisions, **self._empty_outcomes(len(paid.done))})
+        first, latest = _first_and_last(rows[_ACTIVE])
+        for step in range(len(paid.done)):
+            self._begin_actions(rows, first, latest, start + step, paid.active[step])
+            self._add_rewards(rows, latest, paid.rewards[step])
+            self._add_departures(rows, latest, start + step, paid, step)
+            if paid.done[step].any():
+                self._end_episodes(rows, latest, paid.done[step], paid.active[step])
+        self._hold(rows, self._first_held(first, latest, present))
+        skipped = min([start, *np.flatnonzero(rows[_ACTIVE].any((1, 2)))[:1].tolist()])
+        rows = {name: column[skipped:] for name, column in rows.items()}
+        return {name: rows[name] for name in decisions}, self._outcomes(rows, paid, start - skipped)
+
+    # Agents that all act in the same steps
+
+    def _is_simultaneous(self, paid: Outcomes, present: np.ndarray) -> bool:
+        """Return whether every reward already stands beside its action, and no action is held."""
+        if self._agents_leave or self._backlog.rows or self._accounts.early_rewards.any():
+            return False
+        if paid.truncated is not None or paid.terminated[~paid.done].any() or self._accounts.left.any():
+            return False
+        return all(map(_is_unanimous, (paid.active, paid.terminated, present)))
+
+    def _count_actions(self, paid: Outcomes) -> None:
+        is_over = np.logical_or.accumulate(paid.done[::-1])[::-1]  # (T, B) the steps of finished episodes
+        self._accounts.num_actions[is_over[0]] = 0
+        self._accounts.num_actions += (paid.active[:, :, 0] & ~is_over).sum(0)[:, None]
+
+    # One step. ``first`` and ``latest`` (B, N) hold the rows at which each trajectory starts and ends so far.
+
+    def _begin_actions(
+        self, rows: Columns, first: np.ndarray, latest: np.ndarray, row: int, acting: np.ndarray
+    ) -> None:
         accounts = self._accounts
-        paid, ends, acted = rewards.copy(), terminated.copy(), active.copy()
-        for column in (rewards, terminated, active):
-            column[...] = 0
-        discounts = np.full(active.shape, self._gamma)
-        latest = np.where(accounts.held, 0, _NO_STEP)  # (B, N) the step of each open action
+        rows[_ACTIVE][row] |= acting
+        first[acting & (accounts.left | (latest == _NO_STEP))] = row
+        latest[acting] = row
+        accounts.num_actions[acting & accounts.left] = 0
+        accounts.num_actions += acting
+        accounts.weights[acting] = 1.0
+        accounts.terminated[acting] = accounts.left[acting] = False
 
-        def settle(agents: np.ndarray, terminal: np.ndarray) -> None:
-            agents = agents & (latest != _NO_STEP)
-            rows = (latest[agents], *np.nonzero(agents))
-            active[rows] = True
-            rewards[rows] = accounts.rewards[agents]
-            terminated[rows] = terminal[agents]
-            discounts[rows] = accounts.discounts[agents]
-            accounts.rewards[agents] = 0.0
-            latest[agents] = _NO_STEP
-
-        terminal_if_returning = np.zeros(self._shape, bool) if self._team_reward else accounts.terminated
-        for t, acting in enumerate(acted):
-            settle(acting, terminal_if_returning)
-            latest[acting] = t
-            accounts.discounts[acting] = 1.0
-            accounts.terminated[acting] = False
-            accounts.rewards += accounts.discounts * paid[t]
-            accounts.terminated |= ends[t]
-            if self._by_step:
-                accounts.discounts[latest != _NO_STEP] *= self._step_discount
-            if done[t].any():
-                if not self._turn_based:  # an absent agent's final observation is from when it left
-                    accounts.discounts[done[t]] = self._gamma
-                ending = done[t][:, None] & (latest != _NO_STEP)
-                settle(ending, self._terminal(ending, acting))
-                accounts.rewards[done[t]] = 0.0
-                accounts.discounts[done[t]] = self._initial_discount
-        settle(present, terminal_if_returning)
-        self._exchange_rows(columns, latest, released=accounts.held & active[0], acted=acted)
-        return discounts if self._by_step and (discounts != self._gamma).any() else None
-
-    def _is_settled(self) -> bool:
+    def _add_rewards(self, rows: Columns, latest: np.ndarray, rewards: np.ndarray) -> None:
+        """Add a step's ``rewards`` (B, N) to the open actions, and discount the step."""
         accounts = self._accounts
-        return not (accounts.agents_leave or accounts.held.any() or accounts.rewards.any())
+        is_open = latest != _NO_STEP
+        if not self._pays_leavers and (late := accounts.left & (rewards != 0.0)).any():
+            self._start_holding_leavers(missed=late & ~is_open & (accounts.num_actions > 0))
+        earned = accounts.early_rewards + accounts.weights * rewards
+        rows[_REWARDS][_rows_of(latest, is_open)] += earned[is_open]
+        accounts.early_rewards = np.where(is_open | accounts.left, 0.0, earned)
+        if self._by_step:
+            accounts.weights[is_open] *= self._step_discount
+            running = is_open & ~self._has_final_observation()
+            rows[_DISCOUNTS][_rows_of(latest, running)] = accounts.weights[running]
 
-    def _terminal(self, ending: np.ndarray, acting: np.ndarray) -> np.ndarray:
+    def _has_final_observation(self) -> np.ndarray:
+        """Return the agents (B, N) that bootstrap from the step in which they were truncated."""
+        return self._accounts.left & ~self._accounts.terminated & (not self._team_reward)
+
+    def _start_holding_leavers(self, missed: np.ndarray) -> None:
+        self._pays_leavers = True
+        if missed.any():
+            warn_once(
+                "environment.factory: an agent was paid after it had left and its actions had been learned "
+                "from, so training misses the late rewards of the agents that have left so far. The actions "
+                "of later ones wait for the end of their episode. To avoid both, pay agents when they leave"
+            )
+
+    def _add_departures(self, rows: Columns, latest: np.ndarray, row: int, paid: Outcomes, step: int) -> None:
+        accounts = self._accounts
+        terminated = paid.terminated[step]
+        truncated = np.zeros_like(terminated) if paid.truncated is None else paid.truncated[step]
+        if not self._team_reward:  # a team's rewards go on
+            leaving = (latest != _NO_STEP) & ~accounts.left
+            rows[_TERMINATED][_rows_of(latest, leaving & terminated)] = True
+            rows[_FINAL][row + 1] = leaving & truncated
+        accounts.terminated |= terminated
+        accounts.left |= (terminated | truncated) & ~paid.done[step, :, None]
+
+    def _end_episodes(self, rows: Columns, latest: np.ndarray, done: np.ndarray, acting: np.ndarray) -> None:
+        accounts = self._accounts
+        ending = done[:, None] & (latest != _NO_STEP)
+        if self._team_reward:
+            rows[_TERMINATED][_rows_of(latest, self._team_terminal(ending, acting))] = True
+        if not self._turn_based:  # an absent agent's final observation is from when it was last seen
+            rows[_DISCOUNTS][_rows_of(latest, ending & ~self._has_final_observation())] = self._gamma
+        self._may_pay_leavers &= not accounts.left[done].any()
+        latest[done] = _NO_STEP
+        for account in fields(accounts):
+            getattr(accounts, account.name)[done] = 0
+        accounts.weights[done] = self._initial_weight
+
+    def _team_terminal(self, ending: np.ndarray, acting: np.ndarray) -> np.ndarray:
         """Return which of the agents (B, N) whose episode is ``ending`` do not bootstrap.
 
         An agent that has left has no observation from which to estimate the team's future rewards. If only
         the others bootstrapped, leaving would look like a loss, so once that case has occurred, none does.
         """
-        accounts = self._accounts
-        if not self._team_reward:
-            return accounts.terminated
-        gone = accounts.terminated if self._turn_based else accounts.terminated | ~acting
+        terminated = self._accounts.terminated
+        gone = terminated if self._turn_based else terminated | ~acting
         truncated = (ending & ~gone).any(axis=1, keepdims=True)  # (B, 1)
-        accounts.agents_leave |= bool((truncated & ending & gone).any())
-        return ending & (~truncated | accounts.agents_leave)
+        self._agents_leave |= bool((truncated & ending & gone).any())
+        return ending & (~truncated | self._agents_leave)
 
-    def _exchange_rows(
-        self, columns: Mapping[str, np.ndarray], latest: np.ndarray, released: np.ndarray, acted: np.ndarray
-    ) -> None:
-        """Put the ``released`` (B, N) actions into the first step, and store those that are still open."""
+    # The end of a fragment
+
+    def _first_held(self, first: np.ndarray, latest: np.ndarray, present: np.ndarray) -> np.ndarray:
+        """Return the row (B, N) from which each agent's actions are held, or `_NO_STEP`."""
         accounts = self._accounts
-        accounts.held = latest != _NO_STEP
-        new = accounts.held & acted.any(axis=0)
-        rows = (latest[new], *np.nonzero(new))
-        for name, column in columns.items():
-            stored = accounts.rows.setdefault(name, np.zeros_like(column[0]))
-            column[0][released] = stored[released]
-            stored[new] = column[rows]
-            if len(column) > len(acted):
-                column[-1][new] = stored[new]
-        if not accounts.held.any():
-            accounts.rows = {}
+        is_settled = present | (latest == _NO_STEP)
+        if not (self._pays_leavers or self._may_pay_leavers):
+            is_settled |= accounts.left
+        is_whole = accounts.left | (accounts.num_actions <= SHORT_TRAJECTORY)
+        return np.where(is_settled, _NO_STEP, np.where(is_whole, first, latest))
+
+    def _hold(self, rows: Columns, first: np.ndarray) -> None:
+        """Move each agent's rows from ``first`` (B, N) on into the backlog."""
+        holds = first != _NO_STEP
+        steps = np.arange(len(rows[_FINAL]))[:, None, None]
+        selected = holds & (steps >= first) & (rows[_ACTIVE] | rows[_FINAL])
+        self._backlog = Backlog.of(rows, selected)
+        for name in (_REWARDS, _TERMINATED, _ACTIVE, _FINAL):
+            rows[name][selected] = 0
+        for column in rows.values():
+            if len(column) == len(steps):
+                column[-1][holds] = column[_rows_of(first, holds)]
+
+    def _empty_outcomes(self, steps: int) -> Columns:
+        shape = (steps + 1, *self._shape)
+        return {
+            _REWARDS: np.zeros(shape),
+            _DISCOUNTS: np.full(shape, self._gamma),
+            _TERMINATED: np.zeros(shape, bool),
+            _ACTIVE: np.zeros(shape, bool),
+            _FINAL: np.zeros(shape, bool),
+        }
+
+    def _outcomes(self, rows: Columns, paid: Outcomes, held_steps: int) -> Outcomes:
+        is_uniform = not self._by_step or (rows[_DISCOUNTS] == self._gamma)[rows[_ACTIVE]].all()
+        return Outcomes(
+            rewards=rows[_REWARDS][:-1].astype(paid.rewards.dtype),
+            terminated=rows[_TERMINATED][:-1],
+            active=rows[_ACTIVE][:-1],
+            done=np.pad(paid.done, ((held_steps, 0), (0, 0))),
+            truncated=rows[_FINAL][1:] if rows[_FINAL].any() else None,
+            discounts=None if is_uniform else rows[_DISCOUNTS][:-1],
+            held_steps=held_steps,
+        )
+
+    # State
 
     def get_state(self) -> dict[str, Any]:
-        """Return the open actions and their rewards, as plain values and arrays that are not copies."""
-        return dict(vars(self._accounts))
+        """Return the held actions and the accounts, as plain values and arrays that are not copies."""
+        return {
+            "accounts": dict(vars(self._accounts)),
+            "backlog": dict(vars(self._backlog)),
+            "pays_leavers": self._pays_leavers,
+            "may_pay_leavers": self._may_pay_leavers,
+            "agents_leave": self._agents_leave,
+        }
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_state`, and take ownership of its arrays."""
-        self._accounts = _Accounts(**state)
+        """Restore a state from `get_state` of any release, and take ownership of its arrays."""
+        state = read_held_actions(state)
+        self._accounts = _Accounts(**state["accounts"])
+        self._backlog = Backlog(**state["backlog"])
+        self._pays_leavers = self._team_reward or state["pays_leavers"]
+        self._may_pay_leavers = state["may_pay_leavers"]
+        self._agents_leave = state["agents_leave"]
 
 
 def team_column(observations: np.ndarray, active: np.ndarray, present: np.ndarray) -> np.ndarray | None:
@@ -181,6 +315,18 @@ def team_column(observations: np.ndarray, active: np.ndarray, present: np.ndarra
     if active.all() and present.all():
         return None
     return observations[:, :, None].repeat(active.shape[2], axis=2)
+
+
+def _first_and_last(active: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the first and the last step (B, N) in which each agent is ``active`` (T, B, N)."""
+    acted = active.any(0)
+    last = len(active) - 1 - active[::-1].argmax(0)
+    return np.where(acted, active.argmax(0), _NO_STEP), np.where(acted, last, _NO_STEP)
+
+
+def _rows_of(steps: np.ndarray, agents: np.ndarray) -> tuple[np.ndarray, ...]:
+    """Return the index into a column (T, B, N, ...) of the ``steps`` (B, N) of the ``agents`` (B, N) bool."""
+    return steps[agents], *np.nonzero(agents)
 
 
 def _is_unanimous(flags: np.ndarray) -> bool:

@@ -21,9 +21,9 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
-from camac_dra.training.algorithms.learner import Fragment, Learner
+from camac_dra.training.algorithms.learner import Fragment, Learner, moved_steps
 from camac_dra.training.metrics import Counters
-from camac_dra.training.rollout.credit import RewardCredit, team_column
+from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
 from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
@@ -145,7 +145,8 @@ class EpisodeManager:
             log_probs.append(log_prob.numpy())
             seen.append(watch(self.env))
             result = self.step(head.to_environment(action))
-            results.append(replace(result, observations=_RELEASED, info={}))
+            rewards = _rewards(result, head.by_component)
+            results.append(replace(result, observations=_RELEASED, rewards=rewards, info={}))
             returns.append(self.returns)
             release_freed_memory(len(results))
             if recurrent:
@@ -162,10 +163,7 @@ class EpisodeManager:
             observations=observations.rows(),
             actions=actions.rows(),
             log_probs=log_probs.rows(),
-            rewards=np.stack([_rewards(result, head.by_component) for result in results], dtype=np.float32),
-            terminated=np.stack([result.terminated for result in results]),
-            active=np.stack([result.active for result in results]),
-            done=np.stack([result.done for result in results]),
+            **vars(Outcomes.of(results)),
             final_observations=np.concatenate([current[:0].numpy(), *finals])[..., self._stored],
             episodes=[episode for result in results for episode in result.episodes],
             returns=np.concatenate(returns),
@@ -180,9 +178,9 @@ class EpisodeManager:
         )
         if check is not None:
             check(fragment)
-        if self.credit is not None:
-            _assign_rewards(self.credit, fragment, memories, self._centralized_critic)
-        return fragment
+        if self.credit is None:
+            return fragment
+        return _assign_rewards(self.credit, fragment, memories, self._centralized_critic)
 
     def _copy_observations(self) -> torch.Tensor:
         """Copy the observations into a new tensor, so that their memory alignment is always the same.
@@ -201,26 +199,29 @@ class EpisodeManager:
 
 def _assign_rewards(
     credit: RewardCredit, fragment: Fragment, memories: list[np.ndarray], centralized_critic: bool
-) -> None:
+) -> Fragment:
     """Apply `RewardCredit.assign` to a fragment. ``memories`` holds any hidden states before each step."""
     assert fragment.present is not None
-    columns = {name: getattr(fragment, name) for name in ("observations", "actions", "log_probs")}
-    if fragment.masks is not None:
-        columns["masks"] = fragment.masks
-    if memories:
-        columns["memory"] = np.stack(memories)
     team = (
         team_column(fragment.observations, fragment.active, fragment.present) if centralized_critic else None
     )
+    columns = {name: getattr(fragment, name) for name in ("observations", "actions", "log_probs", "masks")}
+    columns["team"] = team
+    if fragment.hidden_resets is not None:
+        columns["memory"] = np.stack(memories)
+        columns["starts"] = np.pad(fragment.hidden_resets, ((1, 0), (0, 0), (0, 0)))
+    decisions = {name: column for name, column in columns.items() if column is not None}
+    paid = Outcomes(fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.truncated)
+    decisions, outcomes = credit.assign(decisions, paid, fragment.present)
+    if "memory" in decisions:
+        first = outcomes.active[: outcomes.held_steps + 1].argmax(0)  # (B, N)
+        decisions["memory"] = np.take_along_axis(decisions["memory"], first[None, :, :, None], axis=0)[0]
+        decisions["hidden_resets"] = decisions.pop("starts")[1:]
     if team is not None:
-        columns["team"] = team
-    fragment.discounts = credit.assign(
-        columns, fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.present
-    )
-    if memories:
-        fragment.memory = columns["memory"][0].copy()
-    if team is not None:
-        fragment.team_observations = team[[0, -1]]
+        decisions["team_observations"] = decisions.pop("team")[moved_steps(outcomes.held_steps)]
+    if fragment.global_states is not None:  # held rows have none
+        decisions["global_states"] = np.pad(fragment.global_states, ((outcomes.held_steps, 0), (0, 0)))
+    return replace(fragment, **decisions, **vars(outcomes))
 
 
 def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
@@ -347,7 +348,7 @@ class EnvRunner:
         fragment = self._episodes.play(
             self.policy, self._steps, self._generator, self._learner.watch, self._check
         )
-        self._timed_out = len(fragment.done) < self._steps
+        self._timed_out = len(fragment.done) - fragment.held_steps < self._steps
         fragment.worker_index = self.worker_index
         fragment.weights_version = self._updates
         fragment.seconds = time.monotonic() - started
