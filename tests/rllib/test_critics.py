@@ -105,7 +105,7 @@ def test_critic_has_the_inputs_and_targets_of_our_own(rota: list[str], sharing: 
         connector = ArraysToBatch(run.model.gamma, run.training.gae_lambda)
         for _ in range(5):
             fragment = own.env_runner.sample()
-            episodes = runner.sample(num_timesteps=int(fragment.done.size), explore=True)
+            episodes = runner.sample(num_timesteps=fragment.env_steps, explore=True)
             batches = connector(rl_module=modules, batch={}, episodes=episodes)
             sequences = ArraysToSequences()(rl_module=modules, batch={}, episodes=episodes)
             for name in own.team.policies:

@@ -144,7 +144,7 @@ class ParallelJobs(Planned, ParallelEnv):
         return result
 
 
-def cuts(plan, life, fragment_length):
+def cuts(plan, life, fragment_length, short):
     """Return the indices of the actions that are learned from before the agent's next one."""
     result = set()
     for boundary in range(life.times[0] + 1, life.end + 1):
@@ -152,17 +152,17 @@ def cuts(plan, life, fragment_length):
             count = sum(time < boundary for time in life.times)
             if boundary in life.times:
                 result.add(count - 1)
-            elif count > SHORT:  # only the open action is held
+            elif count > short:  # only the open action is held
                 result.add(count - 2)
     return result
 
 
-def reference_targets(plan, life, fragment_length, gamma, by_step, gae_lambda=1.0, n_step=None):
+def reference_targets(plan, life, fragment_length, gamma, by_step, gae_lambda=1.0, n_step=None, short=SHORT):
     """Return the λ-return or the n-step return of each action, by (plan, time, agent).
 
     ``by_step`` discounts by the environment's steps, and otherwise by the agent's actions.
     """
-    stops = cuts(plan, life, fragment_length)
+    stops = cuts(plan, life, fragment_length, short)
 
     def target(index, steps_left):
         time = life.times[index]

@@ -20,7 +20,7 @@ from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.transitions import n_step_transitions
 from tests.training import drawn_jobs
-from tests.training.drawn_jobs import PLANS, Jobs, cuts, reference_targets, value
+from tests.training.drawn_jobs import PLANS, Jobs, reference_targets, value
 from tests.training.test_foreign_training import foreign
 
 pytestmark = [
@@ -170,13 +170,10 @@ def test_value_targets_equal_the_reference(route, kind, late_rewards, seed, step
 
 
 @pytest.mark.parametrize(("seed", "steps"), [(0, 4), (1, 12), (2, 50)])
-def test_reference_equals_stock_rllib_unless_an_agent_waits_across_fragments(seed, steps):
+def test_stock_rllib_differs_only_in_holding_no_short_trajectories(seed, steps):
     targets, _, plans = collect(stock_ppo(steps, seed), steps)
     expected = {}
     for plan in plans:
         for life in plan.lives:
-            stay = range(life.times[0], life.end + 1)
-            if all(time in life.times for time in stay if (plan.start + time) % steps == 0):
-                expected |= reference_targets(plan, life, steps, GAMMA, False, LAMBDA)
-    assert any(cuts(plan, life, steps) for plan in plans for life in plan.lives)
+            expected |= reference_targets(plan, life, steps, GAMMA, False, LAMBDA, short=0)
     assert_targets(targets, expected)
