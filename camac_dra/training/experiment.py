@@ -124,6 +124,7 @@ class Experiment:
         started = time.monotonic()
         with ExitStack() as stack:
             stack.enter_context(spare_processes())
+            stack.enter_context(task_for(config, probe=False).prepared_checks())
             processes = count_extra_processes(config)
             stack.enter_context(
                 ray_session(

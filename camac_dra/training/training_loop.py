@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import asdict
 from enum import Enum
@@ -27,6 +27,7 @@ from camac_dra.training.evaluation.overview import (
 from camac_dra.training.evaluation.progress import validation_progress
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.third_party.reuse import close_kept_instances
 from camac_dra.training.evaluation.workers.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.global_generators import (
     global_generators,
@@ -48,6 +49,7 @@ from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     ClusterError,
     ConfigurationError,
@@ -120,6 +122,7 @@ class TrainingLoop:
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
         self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
+        self._has_warned_of_cut_off = False
         self._is_rescored = False  # whether the restored scores were on another scale
         self.status = Status.TRAINING
 
@@ -252,6 +255,7 @@ class TrainingLoop:
             self._write_metrics(Status.FAILED)
             raise self._cluster_error(error) from error
         finally:
+            close_kept_instances()  # a deployment may need their indices
             self._display.end()
             self._events.close()
         if status is not Status.INTERRUPTED:
@@ -364,6 +368,7 @@ class TrainingLoop:
         self.history.add_iteration(row, episodes)
         self.history.seconds = self._seconds()
         self.on_iteration(row)
+        self._warn_if_cut_off(episodes)
         if self._events is None:
             return
         scalars = {name: value for name, value in row.items() if name not in counters}
@@ -382,6 +387,15 @@ class TrainingLoop:
         if score is not None:
             self._reward = score
         self._show_progress(rate)
+
+    def _warn_if_cut_off(self, episodes: Sequence[Mapping[str, float]]) -> None:
+        """Warn of the first iteration in which ``max_episode_length`` has ended episodes too early."""
+        if self._has_warned_of_cut_off:
+            return
+        with suppress(OutOfTimeError):
+            if warning := self.task.describe_cut_off(episodes, "recent training episodes"):
+                self._has_warned_of_cut_off = True
+                warn_once(warning)
 
     def _show_progress(self, rate: float | None = None) -> None:
         validation = self.history.evaluations[-1] if self.history.evaluations else None

@@ -67,12 +67,13 @@ def test_class_or_creator_gets_an_env_context(name, options):
 
 
 @pytest.mark.parametrize(
-    ("autoreset", "placements"), [(True, {"[2, 0, 3]", "[2, 1, 3]", "[2, 2, 3]"}), (False, {"[0, 0, 0]"})]
+    ("isolated", "placements"),
+    [(False, {"[2, 0, 3]", "[2, 1, 3]", "[2, 2, 3]"}), (True, {"[0, 500, 0]", "[0, 501, 0]", "[0, 502, 0]"})],
 )
-def test_training_numbers_its_instances_and_evaluation_does_not(autoreset, placements, tmp_path):
+def test_training_numbers_its_instances_and_evaluation_its_episodes(isolated, placements, tmp_path):
     with in_worker(2, 3):
         factory = ForeignFactory(f"{APIS}.Matching", {"config": {"log": str(tmp_path)}})
-        env = factory(3, 0, autoreset=autoreset)
+        env = factory(3, 0, autoreset=not isolated, isolated=isolated)
     env.reset()
     env.step(np.zeros((3, 2), int))
     assert {path.name for path in tmp_path.iterdir()} == placements

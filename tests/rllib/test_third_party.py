@@ -19,6 +19,7 @@ from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole, Mult
 from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
 from ray.tune import register_env
 
+from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.models import load_policy
 from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, network_spec, save_policies
@@ -128,7 +129,9 @@ def test_workers_know_their_place(trainer: str, ray_cluster: Any, tmp_path: Path
     flags = f"{BRIEFLY} --training.trainer {trainer} --num_workers 2"
     assert train(tmp_path, MATCHING, {"log": str(log)}, flags) == 0
     in_workers = {f"[{worker}, {index}, 2]" for worker in (1, 2) for index in (0, 1)}
-    assert {path.name for path in log.iterdir()} == {*in_workers, "[0, 0, 0]"}  # and evaluation
+    played = {path.name for path in log.iterdir()}
+    assert in_workers < played
+    assert played - in_workers <= {f"[0, {index}, 0]" for index in RESERVED}  # checks and evaluation
 
 
 # RLlib scripts

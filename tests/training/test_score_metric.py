@@ -19,6 +19,7 @@ from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
+from tests.priced import priced
 
 
 class Idle(Heuristic):
@@ -184,18 +185,7 @@ def test_an_unknown_name_is_refused_before_training(furnace: Config, tmp_path: P
 
 
 def test_the_setting_replaces_the_savings_on_a_price_trace(tmp_path: Path) -> None:
-    files = {"demand": tmp_path / "demand.csv", "price": tmp_path / "price.csv"}
-    hours = [(f"2024-01-01T{hour:02d}:00", 1 + hour % 3) for hour in range(24)]
-    files["demand"].write_text("timestamp,a,b\n" + "".join(f"{time},{x},{4 - x}\n" for time, x in hours))
-    files["price"].write_text("timestamp,price\n" + "".join(f"{time},{x / 10}\n" for time, x in hours))
-    problem = {
-        "dynamics": {"kind": "replay", "replay": {name: str(path) for name, path in files.items()}},
-        "resource_limits": {"cpu": 4.0},
-        "num_agents": 2,
-        "num_resources": 1,
-        "max_episode_length": 8,
-    }
-    config = with_metric(build_config({"environment": problem}), "waited", "min")
+    config = with_metric(priced(tmp_path, [1.0, 0.5] * 6, np.full((12, 2), 4.0), split=6), "waited", "min")
     stored = compared(config.with_value("training.evaluation_episodes", 2), Full(), "random").to_dict()
     assert (stored["score_metric"], stored["verdict"]["unit"]) == ("waited", "in waited")
     assert stored["savings"]["rows"]

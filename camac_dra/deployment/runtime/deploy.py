@@ -25,13 +25,15 @@ from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, 
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
-from camac_dra.environment.foreign import ThirdPartyEnvironment
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.third_party.own_end import find_cut_off
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.online_learning import learns_online, make_online_settings
 from camac_dra.training.persistence.run_directory import find_run_directory
@@ -204,8 +206,14 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
             failure = error
         summary = deployment.summary()
     simulated = request.plant is None
+    cut_off = find_cut_off(
+        ForeignFactory.of(problem),
+        len(cut_off_shares(summary.episodes)),
+        len(summary.episodes),
+        probe=simulated and failure is None and not stop,
+    )
     return ThirdPartyDeployed(
-        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated
+        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated, cut_off=cut_off
     )
 
 

@@ -10,6 +10,7 @@ import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, format_lines, summary_lines
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart
+from camac_dra.training.evaluation.cut_off import CutOff, describe_unplayed
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MAX_REPORT_RESOURCES,
@@ -66,6 +67,7 @@ class Deployed:
     grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
     schedule: Schedule | None = None  # of the last job shop that was finished
     data_notes: Sequence[str] = ()  # on how the user's orders were read
+    cut_off: CutOff | None = None  # in a third-party environment
 
     @property
     def finished(self) -> bool:
@@ -80,7 +82,12 @@ class Deployed:
     def text(self) -> str:
         """Return the summary as text for the terminal."""
         problems = [f"Problem:     {problem}" for problem in self.problem_lines()]
-        return "\n".join([format_lines(self._lines()), *problems])
+        return "\n".join([format_lines(self._lines()), *problems, *self._cut_off_lines()])
+
+    def _cut_off_lines(self) -> list[str]:
+        """Return the sentence on episodes that ``max_episode_length`` has ended, if there are any."""
+        text = self.cut_off.text() if self.cut_off else describe_unplayed(self.summary.episodes)
+        return [text] if text else []
 
     def _lines(self) -> dict[str, str]:
         lines = summary_lines(self.summary)
@@ -151,7 +158,7 @@ class Deployed:
 
     def _cautions(self, choices: str) -> list[str]:
         """Return the failure, the problems and the fallbacks. ``choices`` names the agents' decisions."""
-        cautions = self.problem_lines()
+        cautions = self.problem_lines() + self._cut_off_lines()
         if self.failure is not None:
             cautions.insert(0, f"The deployment ended early: {self.failure}")
         if self.summary.fallbacks:

@@ -129,6 +129,7 @@ class CheckedEnvironment:
         steps: number of steps in the running episode.
         reward: total reward of all agents in the running episode.
         participants: names of the agents that have acted or been paid in the running episode.
+        is_cut_off: whether ``max_steps`` has ended the episode before the environment's own end.
         observations: the latest raw observations.
         infos: the latest raw infos.
         rows: (N, *observation_shape), each agent's latest observation in the common space.
@@ -145,6 +146,7 @@ class CheckedEnvironment:
         self.steps = 0
         self.reward = 0.0
         self.participants: set[Hashable] = set()
+        self.is_cut_off = False
         self.observations: ByAgent = {}
         self.infos: ByAgent = {}
         self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), spaces.observation.dtype)
@@ -171,6 +173,7 @@ class CheckedEnvironment:
         self.present = []
         self.returning = self._departed = _NO_AGENTS
         self.participants = set()
+        self.is_cut_off = False
         self._ended = set()
         self._unfinished = set()
         self.rows[...] = 0.0
@@ -210,6 +213,9 @@ class CheckedEnvironment:
                 staying = [name for name in staying if name not in self._ended]
             cut = [name for name in playing if name in truncated] if truncated else []
             if self.steps == self._max_steps:
+                self.is_cut_off = (
+                    self.env.is_cut_off if isinstance(self.env, TurnBasedGame) else bool(staying)
+                )
                 cut += staying
                 staying = []
             self._read_observations(staying, cut)

@@ -52,6 +52,7 @@ class TurnBasedGame:
         aec_env: the game.
         agents: the player to move; empty once the game is over.
         waiting: the other players that are still in the game.
+        is_cut_off: whether ``max_steps`` has ended the latest move's game, which would have gone on.
     """
 
     def __init__(self, aec_env: Any, max_steps: int | None = None) -> None:
@@ -62,6 +63,7 @@ class TurnBasedGame:
         self.action_space = aec_env.action_space
         self.agents: list[Hashable] = []
         self.waiting: list[Hashable] = []
+        self.is_cut_off = False
         self._max_steps = max_steps
         self._steps = 0
 
@@ -79,6 +81,7 @@ class TurnBasedGame:
         rewards = dict(game.rewards)
         terminations = dict(game.terminations)
         cut_off = self._steps == self._max_steps
+        self.is_cut_off = cut_off and not all(terminations[a] or game.truncations[a] for a in game.agents)
         truncations = {agent: game.truncations[agent] or cut_off for agent in game.agents}
         observations = {
             agent: copy_data(game.observe(agent))  # observe() may reuse one array

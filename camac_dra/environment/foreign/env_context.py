@@ -66,6 +66,13 @@ def is_multi_agent_env(env: Any) -> bool:
     return any(is_multi_agent_class(type(layer)) for layer in (env, getattr(env, "unwrapped", None)))
 
 
+def may_take_context(factory: Factory, options: Mapping[str, Any]) -> bool:
+    """Return False if `call_factory` is known to give this factory no ``EnvContext``."""
+    if _config_parameter(factory, options) is None:
+        return False
+    return is_multi_agent_class(factory) if isinstance(factory, type) else _takes_context.get(factory, True)
+
+
 def call_factory(factory: Factory, options: Mapping[str, Any], placement: Placement) -> Any:
     """Return ``factory(**options)``, with an ``EnvContext`` as the first argument if that suits the result.
 

@@ -439,6 +439,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             "reward": reward,
             "return_per_agent": reward / len(self.copies[env_index].participants),
             "steps": float(self.copies[env_index].steps),
+            "cut_off": float(self.copies[env_index].is_cut_off),
             **self.info_metrics.finish(env_index),
         }
 

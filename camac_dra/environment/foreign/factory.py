@@ -23,13 +23,21 @@ from camac_dra.environment.foreign.env_context import (
     call_factory,
     current_placement,
     is_multi_agent_class,
+    may_take_context,
     placed,
 )
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.instance import Recipe
+from camac_dra.environment.foreign.placements import (
+    CHECKS,
+    KEPT_FOR_SPACES,
+    RESERVED,
+    episode_placements,
+    training_placement,
+)
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
@@ -104,7 +112,8 @@ class ForeignFactory:
     ) -> ThirdPartyEnvironment:
         """Create ``num_envs`` environments; the arguments are those of `ForeignVectorEnvironment`.
 
-        A ``pool`` from `make_pool` supplies the instances, and decides whether they are isolated.
+        A ``pool`` from `make_pool` supplies the instances, and decides whether they are isolated. Without
+        one, isolated instances are placed as an evaluation's episodes, and others as training's.
 
         Raises:
             ConfigurationError: the path cannot be imported, the factory returns an unknown kind of object, or
@@ -112,9 +121,10 @@ class ForeignFactory:
         """
         try:
             if not self.batched:
-                # Evaluation's episodes must not depend on how many of them run at once.
-                numbered = range(num_envs if autoreset else 0)
-                placements = [replace(current_placement(), vector_index=index) for index in numbered]
+                seed = check_integer("seed", seed, 0, ConfigurationError)
+                placements: Sequence[Placement] = episode_placements(seed)
+                if not isolated:
+                    placements = [training_placement(current_placement(), i) for i in range(num_envs)]
                 pool = pool or self.make_pool(isolated, placements=placements)
                 return ForeignVectorEnvironment(
                     pool, num_envs, seed, autoreset=autoreset, states=states, metrics=self.metrics
@@ -136,22 +146,31 @@ class ForeignFactory:
             ) from error
 
     def make_pool(
-        self, isolated: bool, capacity: int = 0, *, placements: Sequence[Placement] = ()
+        self, isolated: bool, capacity: int = 0, *, placements: Sequence[Placement] = CHECKS, first: int = 0
     ) -> InstancePool:
         """Return a source of instances that keeps up to ``capacity`` of them for reuse.
 
-        ``placements`` has an entry for each instance. Without them, all count as the main process's first.
+        ``placements`` has an entry for each instance or, in isolation, for each episode; they repeat if there
+        are too few. ``first`` is the number of the first isolated episode.
         """
         factory = self
         if self.process_timeout is not None and self.path.startswith(SCRIPT):  # a child cannot import it
             factory = replace(self, path=ScriptPath.of(self.path, self._load()))
-        create = partial(factory._make_instance, placements)
+        for_spaces = KEPT_FOR_SPACES if capacity else placements[first % len(placements)]
+        create = partial(factory._make_instance, placements, for_spaces)
         recipe = Recipe(self.path, create, self.max_episode_length, isolated)
         return InstancePool(recipe, self.process_timeout, capacity)
 
-    def _make_instance(self, placements: Sequence[Placement], index: int) -> Any:
-        with placed(placements[index] if placements else Placement()):
+    def _make_instance(
+        self, placements: Sequence[Placement], for_spaces: Placement, index: int | None
+    ) -> Any:
+        with placed(for_spaces if index is None else placements[index % len(placements)]):
             return self.make()
+
+    @property
+    def takes_indices(self) -> bool:
+        """Whether instances may read their `Placement`, so that no two open ones may have the same."""
+        return may_take_context(self._load(), self.options) and not self.batched
 
     @property
     def key(self) -> Hashable:
@@ -188,6 +207,12 @@ class ForeignFactory:
             suspect = "the id, and " * isinstance(error, gymnasium.error.UnregisteredEnv)
             flat = is_multi_agent_class(factory) and self.options and CONFIG not in self.options
             hint = f". RLlib's settings belong under its key {CONFIG}" if flat else ""
+            if (
+                isinstance(error, LookupError)
+                and current_placement().vector_index in RESERVED
+                and self.takes_indices
+            ):
+                hint += f". Outside training, vector_index starts at {RESERVED.start}, so take a remainder"
             raise ConfigurationError(
                 f"{SETTING}: {self.path}({listed}) raised {type(error).__name__}: {str(error).rstrip('.?')}. "
                 f"Check {suspect}the arguments in environment.factory_options{hint}"

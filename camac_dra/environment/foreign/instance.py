@@ -36,7 +36,8 @@ class Recipe:
 
     Attributes:
         name: of the environment, for messages.
-        factory: returns a new third-party environment, given its index in the vector environment.
+        factory: returns a new third-party environment, given its index in the vector environment. The index
+            is None for an instance that only supplies the spaces of isolated episodes.
         max_steps: episodes are truncated after this many steps; None for no limit.
         isolated: whether the process's random generators are seeded for each step.
         spaces: those of the first instance, once it exists.
@@ -44,7 +45,7 @@ class Recipe:
     """
 
     name: str
-    factory: Callable[[int], Any]
+    factory: Callable[[int | None], Any]
     max_steps: int | None
     isolated: bool
     spaces: CommonSpaces | None = None
@@ -82,7 +83,8 @@ class Instance(CheckedEnvironment):
         self._recipe = recipe
         with recipe.randomness(seed, -1):
             try:
-                env = as_parallel(recipe.factory(index), recipe.max_steps)
+                plays = seed is not None or not recipe.isolated
+                env = as_parallel(recipe.factory(index if plays else None), recipe.max_steps)
             except ConfigurationError as error:
                 _suggest_own_process(error, any(other._recipe is recipe for other in Instance._open))
                 raise

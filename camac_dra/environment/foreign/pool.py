@@ -6,6 +6,7 @@ import zlib
 from typing import TypeAlias
 
 from camac_dra.environment.foreign.instance import Instance, Recipe
+from camac_dra.environment.foreign.placements import NUM_EPISODE_INDICES
 from camac_dra.environment.foreign.processes import ProcessInstance
 
 AnyInstance: TypeAlias = Instance | ProcessInstance
@@ -39,6 +40,8 @@ class InstancePool:
 
     def acquire(self, index: int, seed: int | None = None, earlier_resets: int = 0) -> AnyInstance:
         """Return a kept instance or a new `Instance`, which is ready after its ``wait``."""
+        if index >= NUM_EPISODE_INDICES:  # a kept instance may have the same placement
+            self.close()
         arguments = self.recipe, index, seed, earlier_resets
         instance: AnyInstance
         if (index, seed) in self._idle:

@@ -130,6 +130,7 @@ class ProcessInstance:
     process_bytes: int
     returning: set[Hashable]
     participants: set[Hashable]
+    is_cut_off: bool
     infos: Mapping[Hashable, Any]  # their numbers, strings and arrays
     rows: np.ndarray
     masks: np.ndarray | None

@@ -26,6 +26,7 @@ _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"
 _RELATIONS = {"win": "a win against", "tie": "a tie with", "loss": "a loss against"}
 _DATA = {True: "", False: " on training data", None: " on possible training data"}  # by ``held_out``
+_LENGTH = {False: "", True: ", in episodes that were cut off"}  # by ``cut_off``
 
 Outcome = Literal["win", "tie", "loss"]
 
@@ -47,6 +48,7 @@ class Verdict:
     beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
     held_out: bool | None = True  # False if the subject was trained on the samples; None if that is unknown
     needs_trust: bool = False  # whether the run names code, so that deploying from it needs --trust
+    cut_off: bool = False  # whether ``max_episode_length`` has ended episodes before their own end
 
     @classmethod
     def of(
@@ -101,14 +103,14 @@ class Verdict:
 
     @property
     def beats_all(self) -> bool:
-        """Whether the subject wins on held-out data, an interval supports that, and no rival was left out."""
-        is_supported = self.interval is not None and bool(self.held_out)
+        """Whether the subject wins on whole, held-out episodes, with an interval, and against every rival."""
+        is_supported = self.interval is not None and bool(self.held_out) and not self.cut_off
         return self.outcome == "win" and is_supported and not self.left_out
 
     @property
     def phrase(self) -> str:
         """The outcome in words, such as ``a win against fifo on training data``."""
-        return f"{_RELATIONS[self.outcome]} {self.rival}{_DATA[self.held_out]}"
+        return f"{_RELATIONS[self.outcome]} {self.rival}{_DATA[self.held_out]}{_LENGTH[self.cut_off]}"
 
     @property
     def is_inconclusive(self) -> bool:

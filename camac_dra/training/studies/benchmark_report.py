@@ -119,7 +119,7 @@ class BenchmarkResults:
             _aggregate_scores(trained, shared_scores, rng),
             _performance_profiles(shared_scores, rng),
             _improvement_probabilities(shared_scores, rng),
-            [caveat for run, _ in finished if run.algorithm == RULES for caveat in _data_caveats(run)],
+            [caveat for run, _ in finished if run.algorithm == RULES for caveat in _data_caveats(run, table)],
         )
 
     def write(self, folder: Path, again: str) -> None:
@@ -310,10 +310,13 @@ def _result_rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[
         yield row(OPTIMUM, OPTIMUM, {"efficiency": result["optimum"]})
 
 
-def _data_caveats(run: Run) -> list[str]:
-    """Return the sentences on test data of the run's scenario that are trained on, replayed or left out."""
-    audit = task_for(run.config).audit()
-    return [f"{run.scenario}: {caveat}" for caveat in audit.caveats(trained=True)]
+def _data_caveats(run: Run, table: Rows) -> list[str]:
+    """Return the sentences on the scenario's test data that are trained on, replayed, left out or cut off."""
+    caveats = list(task_for(run.config).audit().caveats(trained=True))
+    results = [row for row in table if row["scenario"] == run.scenario and row["kind"] != OPTIMUM]
+    if warning := task_for(run.config.held_out(), probe=False).describe_cut_off(results, "evaluations"):
+        caveats.append(warning)
+    return [f"{run.scenario}: {caveat}" for caveat in caveats]
 
 
 def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:

@@ -17,6 +17,7 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.training.evaluation.allocation.savings import AGENTS, Savings
+from camac_dra.training.evaluation.cut_off import CUT_OFF, MIN_CUT_OFF
 from camac_dra.training.evaluation.episodes import Reference, Row, best_simple_rule
 from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
@@ -35,7 +36,6 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
 _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
-_MIN_CUT_OFF = 0.0005  # a smaller share of the data would be shown as 0.0 %
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = (
@@ -97,17 +97,25 @@ class Comparison(ComparisonResult):
         return self._qualified(self._decide([name for name in self.left_out if name not in AGENTS], run))
 
     def _qualified(self, verdict: Verdict | None) -> Verdict | None:
-        """Return a verdict that says whether trained agents got it on held-out data, and need trust."""
-        if verdict is None or verdict.subject not in AGENTS:
+        """Return a verdict that says whether its episodes are whole and held out, and if it needs trust."""
+        if verdict is None:
+            return None
+        verdict = replace(verdict, cut_off=bool(self._cut_off_shares))
+        if verdict.subject not in AGENTS:
             return verdict
         return replace(verdict, held_out=self.audit.held_out, needs_trust=self.needs_trust)
+
+    @property
+    def _cut_off_shares(self) -> dict[str, float]:
+        """The mean share of unplayed data, for each policy whose episodes were cut off."""
+        shares = {name: row.measures.get(CUT_OFF, 0.0) for name, row in self.rows.items()}
+        return {name: share for name, share in shares.items() if share >= MIN_CUT_OFF}
 
     def data_caveats(self) -> list[str]:
         """Return the sentences on test data that were cut off, replayed or trained on."""
         caveats = list(self.audit.caveats(trained=is_trained(next(iter(self.rows.values())))))
-        shares = {name: row.measures.get("cut_off", 0.0) for name, row in self.rows.items()}
-        if names := [name for name, share in shares.items() if share >= _MIN_CUT_OFF]:
-            affected = "every policy" if len(names) == len(shares) else ", ".join(names)
+        if shares := self._cut_off_shares:
+            affected = "every policy" if len(shares) == len(self.rows) else ", ".join(shares)
             caveats.append(
                 f"Cut off: the episodes of {affected} end with up to {100 * max(shares.values()):.1f} % of "
                 "their data unplayed. Raise environment.max_episode_length."

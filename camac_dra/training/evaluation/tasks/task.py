@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
+from camac_dra.training.evaluation.cut_off import describe_unplayed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.errors import ConfigurationError
@@ -120,6 +122,18 @@ class Task(ABC):
 
     def check_episodes(self) -> None:  # noqa: B027 (optional)
         """Warn if the episodes of training or validation repeat each other."""
+
+    def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
+        """Return a warning if ``max_episode_length`` has cut off ``episodes``, which it calls ``name``.
+
+        Raises:
+            OutOfTimeError: the active time limit is exceeded.
+        """
+        return describe_unplayed(episodes, name)
+
+    def prepared_checks(self) -> AbstractContextManager[None]:
+        """Return a block for training, after running the checks that cannot run beside its environments."""
+        return nullcontext()
 
     def check_summed_rewards(self, setting: str) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if agents cannot learn from summed rewards, as ``setting`` demands."""

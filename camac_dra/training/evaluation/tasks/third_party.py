@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.score_metric import METRIC_SCORE, team_score, with_metric_score
+from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
@@ -77,6 +78,21 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.third_party.repeats import warn_of_repeats
 
         warn_of_repeats(self.config)
+
+    def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
+        """Return a warning if ``episodes`` were cut off, unless the environment seems endless."""
+        from camac_dra.environment.foreign import ForeignFactory
+        from camac_dra.training.evaluation.third_party.own_end import find_cut_off
+
+        factory = ForeignFactory.of(self.config.environment)
+        cut_off = find_cut_off(factory, len(cut_off_shares(episodes)), len(episodes))
+        return cut_off.text(name) if cut_off is not None and cut_off.has_own_end else None
+
+    def prepared_checks(self) -> AbstractContextManager[None]:
+        """Look for repeats now, if that takes instances with the indices of training's."""
+        from camac_dra.training.evaluation.third_party.repeats import prepared_audits
+
+        return prepared_audits(self.config)
 
     def score(
         self,

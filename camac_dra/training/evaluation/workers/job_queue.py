@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import logging
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence, Set
+from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from itertools import zip_longest
 from typing import Any, TypeVar
 
 import cloudpickle
@@ -37,6 +39,7 @@ class _Job:
     function: bytes  # pickled
     arguments: tuple[Any, ...]
     deadline: float  # of the time limit under which it was planned, on the `time.monotonic` clock
+    claims: Set[Hashable]  # jobs that share a claim never run at the same time
     outcome: Outcome | None = None
 
 
@@ -64,35 +67,61 @@ class JobQueue:
         self._lost: set[Any] = set()  # actors whose call has failed in the current evaluation
         self._checked = time.monotonic()
         self._has_reported = False
+        self._held: list[Set[Hashable]] = []  # the claims of the main process
 
     def submit(
-        self, function: Callable[..., T], arguments: Sequence[tuple[Any, ...]]
+        self,
+        function: Callable[..., T],
+        arguments: Sequence[tuple[Any, ...]],
+        claims: Sequence[Set[Hashable]] = (),
     ) -> Callable[[], list[T]]:
         """Queue a call for each tuple of ``arguments``, under the active time limit.
 
         Returns a function that waits for their results, while it keeps the actors busy with later jobs.
+        Calls whose entries of ``claims`` overlap run one after another.
         """
         if not self.waiting and all(call.is_abandoned for call in self._calls.values()):
             self._lost.clear()  # RLlib restarts an actor under the same handle
         pickled = cloudpickle.dumps(function)
-        jobs = [_Job(pickled, each, time.monotonic() + seconds_left()) for each in arguments]
+        deadline = time.monotonic() + seconds_left()
+        pairs = zip_longest(arguments, claims, fillvalue=frozenset())
+        jobs = [_Job(pickled, tuple(each), deadline, frozenset(claimed)) for each, claimed in pairs]
         self.waiting += jobs
         return partial(self._results, function, jobs)
 
     def dispatch(self) -> None:
-        """Give each free actor the next job."""
+        """Give each free actor the next job whose claims are free."""
         if not self.waiting:
             return
         self._collect(0.0)
         unavailable = self._lost | {call.actor for call in self._calls.values()}
         for actor in self._actors():
-            if self.waiting and actor not in unavailable:
-                job = self.waiting.pop(0)
+            if actor not in unavailable and (job := self._next_job()) is not None:
+                self.waiting.remove(job)
                 seconds = job.deadline - time.monotonic()
                 ref = actor.__ray_call__.remote(run_in_worker, job.function, job.arguments, seconds)
                 self._calls[ref] = _Call(job, actor)
                 self._used.add(actor)
         self.min_seconds = 0.0
+
+    @contextmanager
+    def holding(self, claims: Set[Hashable]) -> Iterator[None]:
+        """Wait until no actor works on a job with one of the ``claims``, and start none within the block."""
+        self._held.append(claims)
+        try:
+            while not claims.isdisjoint(self._claims_of_actors()):
+                check_time_left()
+                self._collect(POLL_SECONDS)
+            yield
+        finally:
+            self._held.pop()
+
+    def _claims_of_actors(self) -> set[Hashable]:
+        return {claim for call in self._calls.values() if not call.is_abandoned for claim in call.job.claims}
+
+    def _next_job(self) -> _Job | None:
+        taken = self._claims_of_actors().union(*self._held)
+        return next((job for job in self.waiting if taken.isdisjoint(job.claims)), None)
 
     def close(self) -> None:
         """Cancel the unfinished jobs, and end the simulators' processes that the actors have kept."""
@@ -117,7 +146,9 @@ class JobQueue:
                     self._collect(POLL_SECONDS)
                 else:
                     self._cancel([job])
-                    results[job] = _result_of(job, function)
+                    has_result = job.outcome is not None and job.outcome.failure is None
+                    with self.holding(frozenset() if has_result else job.claims):
+                        results[job] = _result_of(job, function)
                     self._report_failure(job)
         finally:
             self._cancel(jobs)

@@ -1,0 +1,76 @@
+"""Instances that are open together have different indices, and all policies play an episode with the same."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign.env_context import Placement
+from camac_dra.environment.foreign.placements import NUM_EPISODE_INDICES, RESERVED, training_placement
+from camac_dra.training.evaluation.third_party import rows
+from camac_dra.training.evaluation.third_party.foreign import run_policy
+from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.evaluation.third_party.reuse import reused_instances
+from camac_dra.training.experiment import Experiment
+from tests.training.gate import gate_config
+
+DAYS = 7
+
+
+def opened(ports: Path) -> list[list[str]]:
+    """Return the indices of every instance so far, whether they were free, and its process."""
+    return [line.split() for line in ports.with_suffix(".log").read_text().splitlines()]
+
+
+def compared(folder: Path, **settings: Any) -> tuple[dict[str, Any], list[list[str]]]:
+    """Train and compare where the indices choose a port and the data. Return the comparison and `opened`."""
+    (ports := folder / "ports").mkdir(parents=True)
+    config = gate_config(folder, {"ports": str(ports), "days": DAYS}, training__report=False, **settings)
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        comparison = experiment.evaluate_against_baselines([])
+    assert [entry for entry in opened(ports) if entry[1] != "free"] == []
+    rewards = {row.name: row.reward for row in comparison.rows}
+    days = [
+        (RESERVED.start + NUM_EPISODE_INDICES * (config.training.evaluation_seed % 2) + e) % DAYS
+        for e in range(4)
+    ]
+    assert rewards["admit_all"] == pytest.approx([8.0 + day / DAYS for day in days])
+    assert rewards["admit_all"] - rewards["first_only"] == pytest.approx(4.5)
+    return comparison.to_dict(), opened(ports)
+
+
+@pytest.mark.slow
+def test_no_two_instances_of_a_process_share_their_indices(tmp_path: Path) -> None:
+    stored, _ = compared(tmp_path, training__total_envs=DAYS, training__num_episodes=DAYS)
+    assert stored["num_trained_on"] == 4  # training's indices cover every day
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_workers_take_turns_with_an_episodes_indices(
+    trainer: str, ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
+    _, instances = compared(tmp_path, training__num_workers=2, training__trainer=trainer)
+    in_workers = {name for name, _, process in instances if int(process) != os.getpid()}
+    assert {"1_0", "2_0"} < in_workers
+    assert any(name.startswith("0_") for name in in_workers)
+
+
+def test_long_evaluations_use_their_indices_again(tmp_path: Path) -> None:
+    (ports := tmp_path / "ports").mkdir()
+    factory = ForeignFactory.of(gate_config(tmp_path, {"ports": str(ports)}).environment)
+    with reused_instances():
+        run_policy(RandomPolicy(), factory, NUM_EPISODE_INDICES + 10, 1)
+    assert all(int(name.partition("_")[2]) in RESERVED for name, *_ in opened(ports))
+
+
+def test_training_in_the_main_process_skips_the_reserved_indices() -> None:
+    indices = [training_placement(Placement(), index).vector_index for index in (499, 500)]
+    assert indices == [499, RESERVED.stop]
+    assert training_placement(Placement(1, 2), 500) == Placement(1, 2, 500)
