@@ -269,7 +269,7 @@ _REWRITES = (
 
 
 def _copy_nested(settings: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: _copy_nested(value) if isinstance(value, dict) else value for key, value in settings.items()}
+    return {key: _copy_nested(value) if type(value) is dict else value for key, value in settings.items()}
 
 
 def _section_of(settings: dict[str, Any], path: str) -> tuple[dict[str, Any], str]:

@@ -39,6 +39,7 @@ from camac_dra.utils import shell
 from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.config.config_loader import build_config, import_callable, with_placeholders
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -151,7 +152,7 @@ def load_policy_for(
         env.close()  # its spaces are all that is needed
     assert policy.team is not None
     assert policy.config is not None
-    new_team = PolicyMapping.of(env)
+    new_team = replace(PolicyMapping.of(env), pauses_absent_agents=policy.team.pauses_absent_agents)
     differing = policy.team.differences(new_team)
     if not differing:
         return _with_topology(policy, problem, path)
@@ -356,7 +357,9 @@ def saved_config(
 def changed_overrides(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return the overrides that differ from the checkpoint's configuration."""
     settings = parse_saved_settings(text, name)
-    return {path: value for path, value in overrides.items() if _value_at(settings, path) != value}
+    return {
+        path: value for path, value in overrides.items() if plain(_value_at(settings, path)) != plain(value)
+    }
 
 
 def _value_at(data: Any, path: str) -> Any:
@@ -383,10 +386,13 @@ def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Ite
     untrusted = {
         name: value
         for name, value in find_code_settings(config).items()
-        if trusted.get(name) != value and not any(f"{name}.".startswith(f"{other}.") for other in exempt)
+        if plain(trusted.get(name)) != plain(value)
+        and not any(f"{name}.".startswith(f"{other}.") for other in exempt)
     }
     if untrusted:
-        flags = " ".join(f"--{name} {shell.quote(inline_yaml(value))}" for name, value in untrusted.items())
+        flags = " ".join(
+            f"--{name} {shell.quote(inline_yaml(value, exact=True))}" for name, value in untrusted.items()
+        )
         listing = ", ".join(f"{name} {value!r}" for name, value in untrusted.items())
         raise CheckpointError(
             f"{source}: the checkpoint is not trusted, so it was not loaded. Its configuration "

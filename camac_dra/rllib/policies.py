@@ -11,6 +11,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
+from camac_dra.environment.foreign.env_context import CONFIG
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
@@ -38,7 +39,8 @@ from camac_dra.rllib.modules import (
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.rllib.third_party import factory_of
 from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
-from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
+from camac_dra.utils.config.config_loader import as_yaml, build_config, check_storable, unimportable_functions
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config
@@ -85,6 +87,8 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
 
     A ``MultiAgentEnv`` of your own is stored as ``environment.factory``, and its ``env_config`` as the option
     ``config``. Its ``max_episode_length`` is 10,000, or that of the longest recent episode if that is more.
+    Tuples, sets, paths, dates and NumPy's values in ``env_config`` keep their types; other objects are
+    refused.
 
     Raises:
         CapabilityError: a custom network, connector, env runner or environment would make the checkpoint act
@@ -137,6 +141,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
 def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:
     """Return the ``environment`` section that creates a user's ``MultiAgentEnv``."""
     factory = factory_of(algorithm.config)
+    check_storable(factory.options[CONFIG], "env_config")  # before validation converts any of it
     longest = algorithm.metrics.peek((ENV_RUNNER_RESULTS, EPISODE_LEN_MAX), default=0)
     return {
         "factory": str(factory.path),
@@ -210,7 +215,7 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
                 "rl_module_spec: either all policies in a checkpoint or none must read pictures with "
                 f"convolutions, but {mapping[0]!r} and {name!r} differ. Instead, {USE_RLLIB}"
             )
-        if network_config(network).model != network_config(first).model:
+        if _model_settings(network) != _model_settings(first):
             raise CapabilityError(
                 "rl_module_spec: all policies in a checkpoint must use the same network settings, but "
                 f"{mapping[0]!r} has {first} and {name!r} has {network}. Instead, {USE_RLLIB}"
@@ -219,6 +224,10 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
     for name, weights in algorithm.learner_group.get_weights(list(modules)).items():
         modules[name].set_state(weights)
     return modules
+
+
+def _model_settings(network: dict[str, Any]) -> Any:
+    return plain(network_config(network).model.model_dump())  # options may hold arrays
 
 
 def _picture(module: Any) -> Picture | None:

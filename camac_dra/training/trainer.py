@@ -46,7 +46,7 @@ from camac_dra.utils.config.requirements import (
     estimate_training,
     sampled,
 )
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.progress import Display
@@ -141,7 +141,7 @@ class Trainer:
                 "environments"
             )
         sequential = change is not None
-        if config != self.config or sequential != self._sequential:
+        if plain(config.model_dump()) != plain(self.config.model_dump()) or sequential != self._sequential:
             self._close()
         self.config = config
         self._sequential = sequential

@@ -73,7 +73,7 @@ def option_digests(config: Config) -> dict[str, str]:
 def _find_files(value: Any) -> list[str]:
     if isinstance(value, Mapping):
         return [file for part in value.values() for file in _find_files(part)]
-    return [value] if isinstance(value, str) and os.path.isfile(value) else []
+    return [os.fspath(value)] if isinstance(value, str | Path) and os.path.isfile(value) else []
 
 
 def _digest(path: str) -> str:

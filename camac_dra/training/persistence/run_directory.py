@@ -14,6 +14,7 @@ from operator import getitem
 from pathlib import Path
 from typing import IO, Any
 
+import numpy as np
 from filelock import lock_descriptor
 
 from camac_dra.models.checkpoints import (
@@ -363,7 +364,9 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     """
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
-    data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config.for_training())))
+    data: dict[str, dict[str, Any]] = json.loads(
+        json.dumps(_as_json(as_portable_dict(config.for_training())))
+    )
     data["training"]["evaluation_interval"] = config.training.min_evaluation_interval  # auto trains alike
     for name in (*left_out, "check_memory"):
         del data["training"][name]
@@ -373,6 +376,20 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
         if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):
             del reduce(getitem, parent.split("."), data)[name]
     return data
+
+
+def _as_json(value: Any) -> Any:
+    """Convert stored values to those of JSON. Tuples and arrays count as lists, as they always have."""
+    if isinstance(value, np.ndarray | np.generic):
+        value = value.tolist()
+    if isinstance(value, Mapping):
+        keys = (key if isinstance(key, str | int | float | None) else str(_as_json(key)) for key in value)
+        return dict(zip(keys, map(_as_json, value.values()), strict=True))
+    if isinstance(value, set | frozenset):
+        return sorted(map(_as_json, value), key=repr)
+    if isinstance(value, list | tuple):
+        return list(map(_as_json, value))
+    return value if isinstance(value, str | int | float | None) else str(value)
 
 
 def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping
 from typing import Any
+
+import numpy as np
 
 from camac_dra.utils.config.config_loader import import_path
 from camac_dra.utils.schema import Config
@@ -52,9 +55,11 @@ def trust_arguments(config: Config) -> list[str]:
 
 
 def iter_strings(value: Any) -> Iterator[str]:
-    """Yield every string in a nested value, except mapping keys."""
-    if isinstance(value, str):
-        yield value
-    elif isinstance(value, Mapping | list | tuple):
+    """Yield every string and path in a nested value, except mapping keys."""
+    if isinstance(value, str | os.PathLike):
+        yield os.fspath(value)
+    elif isinstance(value, np.ndarray):
+        yield from iter_strings(value.tolist())
+    elif isinstance(value, Mapping | list | tuple | set | frozenset):
         for part in value.values() if isinstance(value, Mapping) else value:
             yield from iter_strings(part)

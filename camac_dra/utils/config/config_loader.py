@@ -7,20 +7,37 @@ import importlib
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from datetime import date
 from functools import cache
 from pathlib import Path
-from types import ModuleType, NoneType
+from types import ModuleType
 from typing import Any, NoReturn
 
-from camac_dra.utils.config.config_file import SHIPPED, Origin, dump_yaml, read_config_file
+from camac_dra.utils.config.config_file import (
+    MAX_CONFIG_BYTES,
+    SHIPPED,
+    Origin,
+    dump_yaml,
+    parse_yaml,
+    read_config_file,
+)
 from camac_dra.utils.config.loaded_config import LoadedConfig
-from camac_dra.utils.config.validation import checked, invalid, plain, shown, validated, warn_once
+from camac_dra.utils.config.validation import (
+    ARGUMENTS,
+    checked,
+    invalid,
+    plain,
+    plain_settings,
+    shown,
+    validated,
+    warn_once,
+)
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
+from camac_dra.utils.schema.python_values import stored_parts
 from camac_dra.utils.schema.scenarios import dynamics_section
+from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
 COMMAND_LINE = "command line"
 # Settings that accept a callable instead of a dotted path.
@@ -29,7 +46,6 @@ FUNCTIONS = (
     ("environment", "mechanism"),
     ("coordination", "conflict_resolver"),
 )
-_SAVED_TYPES = (str, int, float, NoneType, bytes, set, date)  # in YAML, besides lists and mappings
 Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 
@@ -249,7 +265,7 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
     Raises:
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
-    result = plain(data)
+    result: dict[str, Any] = plain_settings(data)
     for path, value in overrides.items():
         _set_path(result, path, value)
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
@@ -284,7 +300,11 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. The reason is that any explicit
     protocol, even ``none``, would override ``environment.agreement`` when the dict is loaded again.
     """
-    data = plain(config.model_dump(exclude_defaults=changed_only))
+    data: dict[str, Any] = plain_settings(config.model_dump(exclude_defaults=changed_only))
+    for path in ARGUMENTS:  # pydantic would turn dataclasses and ordered dicts in them into dicts
+        section, _, name = path.partition(".")
+        if name in data.get(section, ()):
+            data[section][name] = plain_settings(config.value_at(path), path)
     for name, default in config.environment.derived_defaults().items():
         if (value := getattr(config.environment, name)) != default:  # even if it is the general default
             data.setdefault("environment", {}).setdefault(name, value)
@@ -296,7 +316,7 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
 
 
 def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
-    """Return the result of `as_dict` in a JSON-compatible form, with callables as dotted paths.
+    """Return the result of `as_dict` in a form that YAML can store, with callables as dotted paths.
 
     A callable that cannot be imported, such as a lambda, becomes ``unimportable:NAME``. Loading a
     configuration with that value raises an error, which asks the user to supply the callable again.
@@ -310,20 +330,24 @@ def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str,
         function = data.get(section, {}).get(name)
         if callable(function):
             data[section][name] = import_path(function)
-    _check_plain(data, "")
+    check_storable(data, "")
     return data
 
 
-def _check_plain(value: Any, path: str) -> None:
-    if isinstance(value, dict | list):
-        for key, entry in value.items() if isinstance(value, dict) else enumerate(value):
-            _check_plain(entry, f"{path}.{key}".lstrip("."))
-    elif not isinstance(value, _SAVED_TYPES):
+def check_storable(value: Any, path: str, depth: int = 0) -> None:
+    """Raise ``ConfigurationError`` with the path of any part of ``value`` that saving would change."""
+    if depth >= MAX_DEPTH:
+        raise ConfigurationError(f"{path}: is nested more than {MAX_DEPTH} levels deep, or contains itself")
+    parts = () if isinstance(value, ScriptPath) else stored_parts(value)
+    if parts is None:
         raise ConfigurationError(
-            f"{path}: must be a number, string, list or mapping, got {shown(value)}. Other types cannot be "
-            "saved with the configuration. Pass a string that identifies the object instead, and look the "
+            f"{path}: must be a number, string, list or mapping, got {shown(value)}. Tuples, sets, paths, "
+            "dates and NumPy's arrays can be saved with the configuration too, but this "
+            f"{type(value).__name__} cannot. Pass a string that identifies the object instead, and look the "
             "object up in your own code"
         )
+    for name, part in parts:
+        check_storable(part, f"{path}.{name}".lstrip("."), depth + 1)
 
 
 def unimportable_functions(config: Config) -> list[str]:
@@ -342,7 +366,7 @@ def with_placeholders(settings: Mapping[str, Any]) -> dict[str, Any]:
     The placeholders let a saved policy be loaded, since a policy does not need the environment's functions to
     choose actions. Calling a placeholder raises `ConfigurationError`.
     """
-    data: dict[str, Any] = plain(settings)
+    data: dict[str, Any] = plain_settings(settings)
     placeholder = cache(_Placeholder)  # a setting with two names must have the same value under both
     for section, name in FUNCTIONS:
         values = data.get(section)
@@ -365,8 +389,36 @@ def as_yaml(config: Config, *, changed_only: bool = False) -> str:
     """Return the configuration as YAML text. With ``changed_only``, default values are omitted.
 
     Loading the text gives a configuration equal to the original.
+
+    Raises:
+        ConfigurationError: a value cannot be saved, or the text would be too large to load.
     """
-    return dump_yaml(as_portable_dict(config, changed_only=changed_only))
+    data = as_portable_dict(config, changed_only=changed_only)
+    text = dump_yaml(data)
+    if not _is_loadable(text):
+        raise ConfigurationError(
+            f"{'.'.join(_largest_setting(data))}: is too large to be saved. A configuration holds at most "
+            f"{MAX_NODES:,} values and {MAX_CONFIG_BYTES:,} bytes. Store the data in a file, and pass its "
+            "path instead"
+        )
+    return text
+
+
+def _is_loadable(text: str) -> bool:
+    try:
+        if MAX_NODES < len(text) <= MAX_CONFIG_BYTES:  # a shorter text cannot have too many nodes
+            parse_yaml(text, "")
+    except ConfigurationError:
+        return False
+    return len(text) <= MAX_CONFIG_BYTES
+
+
+def _largest_setting(data: Any) -> list[str]:
+    """Return the keys that lead to the largest value in nested dicts."""
+    if not isinstance(data, dict) or not data:
+        return []
+    key = max(data, key=lambda name: len(repr(plain(data[name]))))
+    return [str(key), *_largest_setting(data[key])]
 
 
 def import_path(function: Callable[..., Any]) -> str:

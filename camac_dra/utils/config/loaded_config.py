@@ -11,7 +11,7 @@ from typing import Any
 from yaml.representer import Representer, SafeRepresenter
 
 from camac_dra.migrations.settings import migrate
-from camac_dra.utils.config.validation import plain, settled, warn_once
+from camac_dra.utils.config.validation import plain, plain_settings, settled, warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
 
@@ -174,7 +174,7 @@ class LoadedConfig(_ObservedDict):
 
         Settings that ``data`` omits get their default or derived values.
         """
-        loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrate(plain(data))[0]))
+        loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrate(plain_settings(data))[0]))
         loaded._write_back(*loaded._derive())
         return loaded
 
@@ -190,7 +190,7 @@ class LoadedConfig(_ObservedDict):
         changed = {
             path: _resolve(value)
             for path, value in now.items()
-            if path not in before or value != before[path]
+            if path not in before or plain(value) != plain(before[path])
         }
         removed = before.keys() - now.keys()
         if not changed and not removed:
@@ -267,7 +267,9 @@ def _is_stale(stored: Any, effective: Any) -> bool:
     Normally this is the case if the two values differ. If either value is a `_LazySize` placeholder, the
     result is always True. Comparing a placeholder would force the observation size to be computed.
     """
-    return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
+    return (
+        isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != plain(effective)
+    )
 
 
 def _flatten(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -279,5 +281,7 @@ def _flatten(config: Mapping[str, Any]) -> dict[str, Any]:
     for prefix, section in config.items():
         if isinstance(section, Mapping):
             items = dict.items(section) if isinstance(section, _SectionDict) else section.items()
-            settings |= {f"{prefix}.{name}": plain(value) for name, value in items}
+            settings |= {
+                f"{prefix}.{name}": plain_settings(value, f"{prefix}.{name}") for name, value in items
+            }
     return settings

@@ -10,8 +10,10 @@ from __future__ import annotations
 import logging
 import os
 import re
+from collections import OrderedDict
 from collections.abc import Iterator, Mapping
 from functools import cache
+from pathlib import Path
 from typing import Any, TypeVar
 
 import numpy as np
@@ -36,13 +38,21 @@ logger = logging.getLogger(__name__)
 
 _Section = TypeVar("_Section", bound=Section)
 _TAG = re.compile(r"[\[(]")  # occurs in pydantic's tags for union members that have no simple name
+# The settings whose values reach users' code as they are.
+ARGUMENTS = (
+    "environment.factory_options",
+    "environment.validation_options",
+    "environment.test_options",
+    "model.options",
+)
 
 
 def validated(data: Any, origin: Origin | None = None) -> Config:
     """Validate plain data and return the typed configuration, with defaults filled in.
 
-    Tuples and NumPy values are converted to lists and Python numbers, and settings from earlier versions are
-    migrated. A setting that has no effect is reset to its default, with a one-time warning.
+    Tuples and NumPy values are converted to lists and Python numbers, except in the `ARGUMENTS` of users'
+    code. Settings from earlier versions are migrated. A setting that has no effect is reset to its default,
+    with a one-time warning.
 
     Raises:
         ConfigurationError: lists every unknown, mistyped, out-of-range or contradictory setting, or reports
@@ -68,7 +78,7 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
     origin = origin or Origin()
     if not isinstance(data, Mapping):
         raise invalid({"": f"must be a mapping of sections, got {shown(data)}"}, origin)
-    settings, retired = migrate(plain(data))
+    settings, retired = migrate(plain_settings(data))
     problems = retired.refused
     ignored = retired.ignored
     try:
@@ -112,12 +122,33 @@ say_once = warn_once  # the earlier name, kept as an alias
 def plain(value: Any) -> Any:
     """Recursively convert mappings to dicts, tuples and arrays to lists, and NumPy scalars to built-ins."""
     if isinstance(value, Mapping):
-        return {plain(key): plain(entry) for key, entry in value.items()}
+        return {key if isinstance(key, tuple) else plain(key): plain(entry) for key, entry in value.items()}
     if isinstance(value, list | tuple):
         return [plain(entry) for entry in value]
     if isinstance(value, np.ndarray | np.generic):
         return value.tolist()
     return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+
+def plain_settings(value: Any, path: str = "") -> Any:
+    """Return `plain` of a configuration, or of its part at ``path``, but keep the types in `ARGUMENTS`."""
+    if path in ARGUMENTS:
+        return _copy_argument(value)
+    if not isinstance(value, Mapping) or "." in path:
+        return plain(value)
+    return {plain(key): plain_settings(entry, f"{path}.{key}".lstrip(".")) for key, entry in value.items()}
+
+
+def _copy_argument(value: Any) -> Any:
+    """Copy nested containers. Other libraries' mappings, sequences and paths get the built-in types."""
+    if isinstance(value, Mapping):
+        kind = OrderedDict if type(value) is OrderedDict else dict
+        return kind((key, _copy_argument(entry)) for key, entry in value.items())
+    if isinstance(value, list | tuple):
+        return (list if isinstance(value, list) else tuple)(map(_copy_argument, value))
+    if isinstance(value, np.ndarray):
+        return value.tolist() if value.dtype == object else np.array(value)
+    return os.fspath(value) if isinstance(value, os.PathLike) and not isinstance(value, Path) else value
 
 
 def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:

@@ -14,6 +14,7 @@ import yaml
 
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import shown
+from camac_dra.utils.schema.python_values import KEY_TAGS, add_constructors, add_representers
 
 MAX_DIGITS = 100  # longer integers are rejected without being parsed
 MAX_NODES = 200_000  # with aliases expanded: a small file can expand to billions
@@ -45,13 +46,13 @@ class _Loader(yaml.SafeLoader):
         """
         try:
             return super().construct_object(node, deep)
-        except (ArithmeticError, AttributeError, LookupError, ValueError) as error:
-            value_text = shown(node.value)
-            kind = node.tag.removeprefix("tag:yaml.org,2002:")
+        except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
+            value_text = shown(node.value) if isinstance(node, yaml.ScalarNode) else f"this {node.id}"
+            kind = node.tag.replace("tag:yaml.org,2002:", "!!")
             reason = (
                 str(error)
                 if isinstance(error, ConfigurationError)
-                else f"{value_text} is not a valid value for the YAML type !!{kind}"
+                else f"{value_text} is not a valid value for the YAML type {kind}"
             )
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
@@ -60,12 +61,20 @@ class _Loader(yaml.SafeLoader):
 
         By default, PyYAML accepts duplicate keys and keeps the last value.
         """
-        first: dict[str, int] = {}
+        first: dict[Any, int] = {}
         for key, _ in node.value:
-            if key.tag != "tag:yaml.org,2002:merge" and key.value in first:
-                problem = f"duplicate key {key.value!r}. It first appears on line {first[key.value]}"
+            if key.tag == "tag:yaml.org,2002:merge":
+                continue
+            name = self.construct_object(key, deep=True)
+            try:
+                is_duplicate = name in first
+            except TypeError:
+                problem = f"a key must be hashable, got {shown(name)}"
+                raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark) from None
+            if is_duplicate:
+                problem = f"duplicate key {name!r}. It first appears on line {first[name]}"
                 raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
-            first[key.value] = key.start_mark.line + 1
+            first[name] = key.start_mark.line + 1
         return super().construct_mapping(node, deep)
 
     def construct_int(self, node: yaml.ScalarNode) -> int:
@@ -92,6 +101,14 @@ for _tag, _pattern, _first in _RESOLVERS:
     _Dumper.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
 _Dumper.add_representer(str, _Dumper.represent_text)
 _Loader.add_constructor("tag:yaml.org,2002:int", _Loader.construct_int)
+add_constructors(_Loader)
+
+
+class _ExactDumper(_Dumper):
+    """A dumper that tags tuples, arrays and the other values of ``python_values.py``."""
+
+
+add_representers(_ExactDumper)
 
 
 def parse_int(text: str, base: int = 10) -> int:
@@ -149,14 +166,15 @@ def plain_tag(text: str) -> str:
 
 
 def dump_yaml(data: Any) -> str:
-    """Return plain data as YAML that ``parse_yaml`` reads back to the same data; keys keep their order."""
-    return yaml.dump(data, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
+    """Return data as YAML that ``parse_yaml`` reads back with the same types; keys keep their order."""
+    return yaml.dump(data, Dumper=_ExactDumper, sort_keys=False, allow_unicode=True, width=100)
 
 
-def inline_yaml(value: Any) -> str:
-    """Return one value as YAML on one line."""
+def inline_yaml(value: Any, *, exact: bool = False) -> str:
+    """Return one value as YAML on one line. Tuples become lists, unless ``exact`` is set."""
+    dumper = _ExactDumper if exact else _Dumper
     text = yaml.dump(
-        value, Dumper=_Dumper, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6
+        value, Dumper=dumper, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6
     )
     return text.removesuffix("\n").removesuffix("\n...")
 
@@ -166,11 +184,14 @@ def _walk(node: yaml.Node, path: str, depth: int) -> Iterator[tuple[str, int]]:
         raise RecursionError
     if isinstance(node, yaml.MappingNode):
         for key, value in node.value:
-            if not isinstance(key, yaml.ScalarNode):
+            is_name = isinstance(key, yaml.ScalarNode)
+            if not is_name and key.tag not in KEY_TAGS:
                 problem = f"a key must be a name, got a {'list' if key.id == 'sequence' else key.id}"
                 raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
-            child_path = f"{path}.{key.value}" if path else str(key.value)
+            name = key.value if is_name else key.tag
+            child_path = f"{path}.{name}" if path else name
             yield child_path, key.start_mark.line + 1
+            yield from _walk(key, child_path, depth + 1)
             yield from _walk(value, child_path, depth + 1)
     elif isinstance(node, yaml.SequenceNode):
         for i, value in enumerate(node.value):

@@ -1,0 +1,106 @@
+"""YAML tags for Python values that plain YAML would change, such as ``!tuple [0, 1]``.
+
+They keep the arguments of users' code as they were given. Reading them imports nothing and runs no code.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Iterable
+from datetime import date, datetime, timezone
+from pathlib import Path
+from types import NoneType
+from typing import Any
+
+import numpy as np
+import yaml
+
+_PATH = type(Path())
+_COLLECTIONS = {"!tuple": tuple, "!frozenset": frozenset}
+_DTYPES = (
+    *("bool", "str", "float16", "float32", "float64"),
+    *(f"{sign}int{bits}" for sign in ("", "u") for bits in (8, 16, 32, 64)),
+)
+_SCALARS = (str, float, bool, NoneType, bytes, date, _PATH)
+_CONTAINERS = (list, tuple, set, frozenset, dict, OrderedDict)
+_MAX_CHARACTERS = 2**24  # of an array of strings
+KEY_TAGS = (*_COLLECTIONS, "!numpy")  # of the nodes other than scalars that may be keys
+
+
+def stored_parts(value: Any) -> Iterable[tuple[Any, Any]] | None:
+    """Return the names and values of what is stored within ``value``, or None if YAML would change it.
+
+    Subclasses, such as enums and named tuples, would lose their class, so only exact types count.
+    """
+    kind = type(value)
+    if kind in (dict, OrderedDict):
+        return [(key, part) for key, entry in value.items() for part in (key, entry)]
+    if kind in _CONTAINERS:
+        return enumerate(value)
+    if kind is np.ndarray or isinstance(value, np.generic):
+        return enumerate(value.ravel().tolist()) if _dtype_name(value) in _DTYPES else None
+    if kind is int:
+        return () if abs(value) < 2**63 else None
+    if kind is datetime:
+        return () if isinstance(value.tzinfo, timezone | None) else None
+    return () if kind in _SCALARS else None
+
+
+def _dtype_name(value: Any) -> str:
+    return "str" if value.dtype.kind == "U" else str(value.dtype.name)
+
+
+def add_representers(dumper: type[yaml.SafeDumper]) -> None:
+    """Let ``dumper`` write the tags."""
+    for tag, kind in _COLLECTIONS.items():
+        dumper.add_representer(kind, _sequence_representer(tag))
+    dumper.add_representer(OrderedDict, lambda self, value: self.represent_mapping("!ordered", value))
+    dumper.add_representer(_PATH, lambda self, value: self.represent_scalar("!path", str(value), '"'))
+    for dated in (date, datetime):  # without the explicit tag, they would be read as text
+        dumper.add_representer(dated, _represent_date)
+    dumper.add_representer(np.ndarray, _represent_array)
+    dumper.add_multi_representer(np.generic, _represent_numpy_scalar)
+
+
+def _sequence_representer(tag: str) -> Callable[[yaml.SafeDumper, Any], yaml.Node]:
+    return lambda dumper, values: dumper.represent_sequence(tag, values, flow_style=True)
+
+
+def _represent_date(dumper: yaml.SafeDumper, value: date) -> yaml.Node:
+    return dumper.represent_scalar("tag:yaml.org,2002:timestamp", value.isoformat(), "'")
+
+
+def _represent_array(dumper: yaml.SafeDumper, array: np.ndarray) -> yaml.Node:
+    fields = {"dtype": _dtype_name(array), "shape": list(array.shape), "values": array.ravel().tolist()}
+    return dumper.represent_mapping("!array", fields, flow_style=True)
+
+
+def _represent_numpy_scalar(dumper: yaml.SafeDumper, value: np.generic) -> yaml.Node:
+    return dumper.represent_sequence("!numpy", [_dtype_name(value), value.item()], flow_style=True)
+
+
+def add_constructors(loader: type[yaml.SafeLoader]) -> None:
+    """Let ``loader`` read the tags. Invalid content raises the built-in errors of a conversion."""
+    for tag in _COLLECTIONS:
+        loader.add_constructor(tag, _construct_collection)
+    loader.add_constructor("!ordered", lambda self, node: OrderedDict(self.construct_mapping(node, True)))
+    loader.add_constructor("!path", lambda self, node: Path(self.construct_scalar(node)))
+    loader.add_constructor("!array", lambda self, node: _array(**self.construct_mapping(node, True)))
+    loader.add_constructor("!numpy", _construct_numpy_scalar)
+
+
+def _construct_collection(loader: yaml.SafeLoader, node: Any) -> Any:
+    return _COLLECTIONS[node.tag](loader.construct_sequence(node, deep=True))
+
+
+def _construct_numpy_scalar(loader: yaml.SafeLoader, node: Any) -> Any:
+    dtype, value = loader.construct_sequence(node, deep=True)
+    return _array(dtype, [], [value])[()]
+
+
+def _array(dtype: str, shape: list[int], values: list[Any]) -> np.ndarray:
+    if dtype not in _DTYPES:
+        raise ValueError(f"unsupported dtype {dtype!r}")
+    if dtype == "str" and len(values) * max(map(len, values), default=0) > _MAX_CHARACTERS:
+        raise ValueError("the strings are too long")  # NumPy pads them all to the longest
+    return np.array(values, dtype).reshape(shape)
