@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, runtime_checkable
 
@@ -23,6 +24,7 @@ from camac_dra.models.deciding import (
     reproduces_actor,
 )
 from camac_dra.models.distributions import ActionDistribution
+from camac_dra.models.layers import RecurrentTorso
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
     EntityScaler,
     ObservationScaler,
@@ -67,7 +69,8 @@ class JointPolicy:
 
     This object holds references to the actor networks, not copies, so weight updates take effect immediately.
     It also stores the hidden state of recurrent networks for each agent and environment, until `reset` or
-    `forget` clears that state. A joint policy is picklable and can be evaluated like a heuristic.
+    `forget` clears that state. An agent that waits keeps its state unchanged; one that returns after it was
+    terminated or truncated starts afresh. A joint policy is picklable and can be evaluated like a heuristic.
 
     Attributes:
         actors: one network per policy.
@@ -212,8 +215,9 @@ class JointPolicy:
             agents: (n,) distinct agent indices. Defaults to all N agents in order.
             masks: (B, n, O), False for invalid actions. By default all actions are valid.
             action_mode: overrides the policy's action mode for this call.
-            present: (B, N), False for the agents of a third-party environment whose neighbours do not hear
-                them. A policy that reads neighbours there needs the observations of all agents.
+            present: (B, N), False for the agents that do not act; see `only_for`. In a third-party
+                environment, their neighbours do not hear them, and a policy that reads neighbours needs the
+                observations of all agents.
 
         Raises:
             ModelError: an action distribution contains NaN, or the number of agents is wrong.
@@ -232,7 +236,8 @@ class JointPolicy:
                 )
             observations = self.team.network_inputs(np.asarray(observations), indices, present)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
-        return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
+        with self.only_for(present):
+            return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
@@ -338,7 +343,7 @@ class JointPolicy:
     def reset(self, agent_id: Hashable | None = None) -> None:
         """Clear the hidden state of all agents, or of only ``agent_id`` if it is given.
 
-        Call this at the start of an episode, or when an agent rejoins.
+        Call this at the start of an episode, or when an agent returns after it was terminated or truncated.
         """
         if agent_id is None or self.team is None:
             self.memory = None
@@ -356,7 +361,39 @@ class JointPolicy:
 
     def to_forget(self, present: np.ndarray) -> np.ndarray:
         """Return the mask (B, N) of agents whose hidden state is cleared, given those ``present``."""
-        return ~present & (self.team is not None and self.team.resets_absent_agents)
+        resets = self.team is not None and self.team.resets_absent_agents
+        return ~present & (resets and not self.pauses_absent_agents)
+
+    @property
+    def pauses_absent_agents(self) -> bool:
+        """Whether an absent agent's hidden state stands still. It does for a GRU that was trained so."""
+        has_gru = isinstance(getattr(self.actors[0], "torso", None), RecurrentTorso)
+        return has_gru and self.team is not None and self.team.pauses_absent_agents
+
+    @contextmanager
+    def only_for(self, present: np.ndarray | None) -> Iterator[None]:
+        """Let a decision within the block count only for the agents that are ``present`` (B, N).
+
+        Batches compute actions for absent agents too. Their hidden states are then put back, or else treated
+        as they were in training. With None, all agents are present.
+        """
+        if present is None or self.team is None or not getattr(self.actors[0], "memory_size", 0):
+            yield
+            return
+        present = np.asarray(present, bool)
+        hidden = self.hidden_state(len(present))
+        if present.shape != hidden.shape[:2]:
+            raise ModelError(f"present must have the shape {tuple(hidden.shape[:2])}, got {present.shape}")
+        paused = torch.from_numpy(~present & self.pauses_absent_agents)
+        before = hidden[paused]
+        yield
+        hidden[paused] = before
+        self.forget(self.to_forget(present))
+
+    def restarting(self, env: Any) -> np.ndarray:
+        """Return the mask (B, N) of agents that must be forgotten before they next act in ``env``."""
+        returning = getattr(env, "returning", None) if self.pauses_absent_agents else None
+        return np.zeros_like(env.present) if returning is None else returning
 
     # One agent
 
@@ -522,13 +559,12 @@ class JointPolicy:
     def actions_in(self, env: Any) -> np.ndarray:
         """Return actions for the environment's latest observations, respecting its action masks."""
         masks = getattr(env, "action_masks", None)
-        if self.team is not None and self.team.neighbours is not None:
-            actions = self.actions(env.observations, masks=masks, present=env.present)
-        else:
-            actions = self.actions(env.observations, masks=masks)
         if self.memory is not None:
-            self.forget(self.to_forget(env.present))
-        return actions
+            self.forget(self.restarting(env))
+        if self.team is not None and self.team.neighbours is not None:
+            return self.actions(env.observations, masks=masks, present=env.present)
+        with self.only_for(getattr(env, "present", None)):
+            return self.actions(env.observations, masks=masks)
 
     def requests(self, env: Any) -> np.ndarray:
         """Choose actions for the latest observations of ``env``, and return them as resource requests.

@@ -260,10 +260,22 @@ def read_checkpoint(
         score=manifest.score,
         action_mode=manifest.action_mode,
     )
-    if manifest.version != legacy.VERSION:
-        return checkpoint
-    settings = parse_saved_settings(checkpoint.config, str(path))
-    return replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
+    if manifest.version == legacy.VERSION:
+        settings = parse_saved_settings(checkpoint.config, str(path))
+        checkpoint = replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
+    pauses = manifest.team.pauses_absent_agents or _is_from_rllib(manifest, checkpoint.config)
+    return replace(checkpoint, team=replace(checkpoint.team, pauses_absent_agents=pauses))
+
+
+def _is_from_rllib(manifest: Manifest, config: str) -> bool:
+    """Return whether RLlib trained a checkpoint, in a run or for ``save_policies``, which stores no metrics.
+
+    RLlib has always paused absent agents, but the manifests of earlier releases do not say so.
+    """
+    if manifest.hashes.get(METRICS) == hashlib.sha256(json_bytes({})).hexdigest():
+        return True
+    training = parse_saved_settings(config, str(manifest.path)).get("training")
+    return isinstance(training, dict) and training.get("trainer") == "rllib"
 
 
 def read_config_text(manifest: Manifest) -> str:

@@ -210,15 +210,21 @@ class RecurrentTorso(nn.Module):
         memory = self.cell(self.mlp(x), memory)
         return memory, memory
 
-    def sequence(self, x: torch.Tensor, memory: torch.Tensor, starts: torch.Tensor) -> torch.Tensor:
+    def sequence(
+        self, x: torch.Tensor, memory: torch.Tensor, starts: torch.Tensor, paused: torch.Tensor | None = None
+    ) -> torch.Tensor:
         """Return the hidden states (T, rows, M) after each step of a sequence (T, rows, input_size).
 
         ``memory`` (rows, M) is the hidden state before the first step. ``starts`` (T, rows) marks the first
-        step of each episode, at which the hidden state is reset.
+        step of each episode, at which the hidden state is reset. It does not advance in the steps that are
+        ``paused`` (T, rows).
         """
         states = []
-        for step_input, is_start in zip(self.mlp(x), starts, strict=True):
-            memory = self.cell(step_input, memory.masked_fill(is_start[:, None], 0.0))
+        for step, (step_input, is_start) in enumerate(zip(self.mlp(x), starts, strict=True)):
+            before = memory.masked_fill(is_start[:, None], 0.0)
+            memory = self.cell(step_input, before)
+            if paused is not None:
+                memory = torch.where(paused[step, :, None], before, memory)
             states.append(memory)
         return torch.stack(states)
 

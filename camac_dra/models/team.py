@@ -42,6 +42,8 @@ class PolicyMapping:
     picture: Picture | None = None  # read by a convolutional network
     state_size: int = 0  # length of the environment's global state, if the learner uses it
     neighbours: Neighbours | None = None  # (N, M) padded with -1; their observations are rows of the input
+    # Whether an absent agent's GRU stands still. False if our own trainer of an earlier release trained it.
+    pauses_absent_agents: bool = field(default=False, compare=False)
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
@@ -85,6 +87,7 @@ class PolicyMapping:
             getattr(env, "shows_rows", True),
             AgentSpaces.of(agent_ids, env.spaces) if third_party else None,
             **additions,
+            pauses_absent_agents=True,
         )
 
     @property
@@ -124,12 +127,10 @@ class PolicyMapping:
 
     @property
     def resets_absent_agents(self) -> bool:
-        """Whether an agent's hidden state is reset when the agent joins the episode after being absent.
+        """Whether an absent agent's hidden state is cleared, unless it is paused.
 
-        This is true in third-party environments, where absent agents receive no observations.
-
-        It is false for policies from checkpoints older than format version 4. During their training, an
-        absent agent kept receiving a stale observation. That behaviour is kept when these policies act.
+        This is true in third-party environments. In the others, and for checkpoints older than format version
+        4, the state of an absent agent advances.
         """
         return self.own_spaces is not None
 
@@ -189,6 +190,7 @@ class PolicyMapping:
             "num_ids": self.num_ids,
             "picture": self.picture and asdict(self.picture),
             "state_size": self.state_size,
+            "pauses_absent_agents": self.pauses_absent_agents,
             **({} if self.neighbours is None else {"neighbours": [list(row) for row in self.neighbours]}),
         }
 
@@ -216,6 +218,7 @@ class PolicyMapping:
             None if picture is None else Picture(**picture),
             int(description.get("state_size", 0)),
             None if neighbours is None else tuple(tuple(map(int, row)) for row in neighbours),
+            bool(description.get("pauses_absent_agents", False)),
         )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+from dataclasses import replace
 from typing import ClassVar
 
 import numpy as np
@@ -187,10 +188,16 @@ def test_act_chooses_the_same_actions_as_evaluation_after_a_recurrent_agent_rejo
 
 
 @pytest.mark.slow
-def test_learner_uses_the_same_hidden_state_as_the_sampler():
-    algorithm = build_algorithm(build_config(RECURRENT), make_intermittent_env)
+@pytest.mark.parametrize(
+    ("pauses", "resets"),
+    [(True, [False] * 5 + [True]), (False, [True, True, False, False, True, True])],
+    ids=["new run", "resumed run of an earlier release"],
+)
+def test_learner_uses_the_same_hidden_state_as_the_sampler(pauses, resets):
+    team = replace(PolicyMapping.of(make_intermittent_env()), pauses_absent_agents=pauses)
+    algorithm = build_algorithm(build_config(RECURRENT), make_intermittent_env, team)
     fragment = algorithm.env_runner.sample()
-    assert fragment.hidden_resets[:6, 0, 1].tolist() == [True, True, False, False, True, True]
+    assert fragment.hidden_resets[:6, 0, 1].tolist() == resets
     assert_learning_sees_what_sampling_saw(algorithm, fragment)
 
 

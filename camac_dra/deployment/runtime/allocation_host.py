@@ -109,7 +109,8 @@ class AgentHost(Host):
         with contextlib.suppress(BusClosedError):  # a closed bus must not block the decision
             self._sync.tick(self._decisions)
         self._decisions += 1
-        actions, message_cost = self._act(inputs, started)
+        with self._only_for(state.present):
+            actions, message_cost = self._act(inputs, started)
         intended = self._reader.from_agent_actions(
             actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
@@ -153,6 +154,14 @@ class AgentHost(Host):
             "decisions": self._decisions,
             "neighbor_states": states,
         }
+
+    def _only_for(self, present: np.ndarray) -> contextlib.AbstractContextManager[None]:
+        """Return `JointPolicy.only_for` this process's agents that are ``present`` (n,)."""
+        if not (isinstance(self._policy, JointPolicy) and self._policy.pauses_absent_agents):
+            return contextlib.nullcontext()
+        among_all = np.zeros((1, self._environment.num_agents), bool)
+        among_all[0, self.agent_indices] = present
+        return self._policy.only_for(among_all)
 
     def _act(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
         """Return the agents' actions (n, *action_shape) and the cost of the messages that preceded them."""

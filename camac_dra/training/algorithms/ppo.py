@@ -57,7 +57,10 @@ class ActorCritic(Actor):
         centralized_critic: whether the critic sees the whole team. If so, its input includes the part of
             each agent's observation that describes that agent.
         critic_uses_hidden_state: whether the critic's input is the policy's hidden state.
+        pauses_absent_agents: whether a hidden state advances only in active steps; see `PolicyMapping`.
     """
+
+    pauses_absent_agents = True
 
     def __init__(
         self,
@@ -87,8 +90,8 @@ class ActorCritic(Actor):
         masks = batch.get("masks")
         joint = batch.get("joint")
         if "memory" in batch:
-            hidden = self.torso.sequence(x.transpose(0, 1), batch["memory"], batch["starts"].t())
             active = batch["active"]
+            hidden = self.hidden_states(x.transpose(0, 1), batch["memory"], batch["starts"].t(), active.t())
             features = hidden.transpose(0, 1)[active]
             x = x[active]
             masks, joint = (None if c is None else c[active] for c in (masks, joint))
@@ -99,6 +102,14 @@ class ActorCritic(Actor):
         if masks is None:
             return self.head.distribution(inputs), values
         return self.head.masked_distribution(inputs, masks.t()), values
+
+    def hidden_states(
+        self, x: torch.Tensor, memory: torch.Tensor, starts: torch.Tensor, active: torch.Tensor
+    ) -> torch.Tensor:
+        """Return `RecurrentTorso.sequence` as it was in sampling, given the ``active`` (T, rows) steps."""
+        if self.pauses_absent_agents and not active.all():
+            return self.torso.sequence(x, memory, starts, ~active)
+        return self.torso.sequence(x, memory, starts)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
         """Return the critic's value estimates for a batch.
@@ -146,7 +157,9 @@ class PPO(Learner[ActorCritic]):
         num_values = math.prod(actor.head.action_shape) if actor.head.by_component else 1
         critic = make_critic(self.config, self.team, num_values, generator)
         scaler = ReturnScaler() if training.normalize_returns else None
-        return ActorCritic(actor, critic, scaler, training.critic == "centralized")
+        policy = ActorCritic(actor, critic, scaler, training.critic == "centralized")
+        policy.pauses_absent_agents = self.team.pauses_absent_agents
+        return policy
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Build a batch per policy, update the normalisers, and train on the batches for several epochs."""
@@ -517,7 +530,10 @@ def _hidden_states(
     assert fragment.memory is not None
     memory = as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)  # (B * n, M)
     starts = as_tensor(_episode_starts(fragment, agents), policy.device)
-    hidden = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
+    active = torch.ones_like(starts)  # the last observation is read for bootstrapping
+    active[:-1] = as_tensor(fragment.active[:, :, agents], policy.device)
+    hidden = policy.hidden_states(x.flatten(1, 2), memory, starts.flatten(1, 2), active.flatten(1, 2))
+    hidden = hidden.unflatten(1, x.shape[1:3])
     before = hidden[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
     _, final_hidden = policy.torso.recurrent_step(finals.flatten(0, 2), before.flatten(0, 1))
     return hidden, final_hidden.unflatten(0, finals.shape[:3])

@@ -140,7 +140,8 @@ class EpisodeManager:
         while len(results) < steps and (not results or seconds_left() > 0.0):
             if recurrent and (not memories or self.credit is not None):
                 memories.append(policy.hidden_state(self.env.num_envs).cpu().numpy().copy())
-            action, log_prob = policy.sample(current, generator, masks[-1])
+            with policy.only_for(self.env.present if recurrent else None):
+                action, log_prob = policy.sample(current, generator, masks[-1])
             actions.append(action.numpy())
             log_probs.append(log_prob.numpy())
             seen.append(watch(self.env))
@@ -150,7 +151,8 @@ class EpisodeManager:
             returns.append(self.returns)
             release_freed_memory(len(results))
             if recurrent:
-                hidden_resets.append(result.done[:, None] | policy.to_forget(result.active))
+                cleared = policy.to_forget(result.active) | policy.restarting(self.env)
+                hidden_resets.append(result.done[:, None] | cleared)
                 policy.forget(hidden_resets[-1])
             current = self._copy_observations()
             observations.append(current.numpy()[..., self._stored])
