@@ -20,6 +20,7 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import build_algorithm
+from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ModelError
@@ -195,7 +196,8 @@ def test_act_chooses_the_same_actions_as_evaluation_after_a_recurrent_agent_rejo
 )
 def test_learner_uses_the_same_hidden_state_as_the_sampler(pauses, resets):
     team = replace(PolicyMapping.of(make_intermittent_env()), pauses_absent_agents=pauses)
-    algorithm = build_algorithm(build_config(RECURRENT), make_intermittent_env, team)
+    config = build_config(RECURRENT)
+    algorithm = build_algorithm(config, make_intermittent_env, learner=PPO(config, team))
     fragment = algorithm.env_runner.sample()
     assert fragment.hidden_resets[:6, 0, 1].tolist() == resets
     assert_learning_sees_what_sampling_saw(algorithm, fragment)

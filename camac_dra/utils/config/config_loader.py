@@ -22,8 +22,8 @@ from camac_dra.utils.config.config_file import (
 )
 from camac_dra.utils.config.loaded_config import LoadedConfig
 from camac_dra.utils.config.validation import (
-    ARGUMENTS,
     checked,
+    dumped,
     invalid,
     plain,
     plain_settings,
@@ -300,11 +300,7 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. The reason is that any explicit
     protocol, even ``none``, would override ``environment.agreement`` when the dict is loaded again.
     """
-    data: dict[str, Any] = plain_settings(config.model_dump(exclude_defaults=changed_only))
-    for path in ARGUMENTS:  # pydantic would turn dataclasses and ordered dicts in them into dicts
-        section, _, name = path.partition(".")
-        if name in data.get(section, ()):
-            data[section][name] = plain_settings(config.value_at(path), path)
+    data = dumped(config, changed_only=changed_only)
     for name, default in config.environment.derived_defaults().items():
         if (value := getattr(config.environment, name)) != default:  # even if it is the general default
             data.setdefault("environment", {}).setdefault(name, value)

@@ -11,7 +11,7 @@ from typing import Any
 from yaml.representer import Representer, SafeRepresenter
 
 from camac_dra.migrations.settings import migrate
-from camac_dra.utils.config.validation import plain, plain_settings, settled, warn_once
+from camac_dra.utils.config.validation import dumped, plain, plain_settings, settled, warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
 
@@ -243,7 +243,7 @@ class LoadedConfig(_ObservedDict):
         Returns:
             The dotted paths of the settings in ``ignored`` that were overwritten.
         """
-        effective = _flatten(config.model_dump())
+        effective = _flatten(dumped(config))
         if config.environment.factory is None:
             if self._size is None or self._size.problem != config.environment:
                 self._size = _LazySize(config.environment)

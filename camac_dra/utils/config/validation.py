@@ -139,6 +139,16 @@ def plain_settings(value: Any, path: str = "") -> Any:
     return {plain(key): plain_settings(entry, f"{path}.{key}".lstrip(".")) for key, entry in value.items()}
 
 
+def dumped(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
+    """Return the `plain_settings` of a configuration. With ``changed_only``, default values are omitted."""
+    data: dict[str, Any] = plain_settings(config.model_dump(exclude_defaults=changed_only))
+    for path in ARGUMENTS:  # pydantic would turn dataclasses and ordered dicts in them into dicts
+        section, _, name = path.partition(".")
+        if name in data.get(section, ()):
+            data[section][name] = _copy_argument(config.value_at(path))
+    return data
+
+
 def _copy_argument(value: Any) -> Any:
     """Copy nested containers. Other libraries' mappings, sequences and paths get the built-in types."""
     if isinstance(value, Mapping):
