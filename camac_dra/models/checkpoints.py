@@ -102,6 +102,7 @@ class Manifest:
     hashes: dict[str, str]  # SHA-256 by file
     version: int = VERSION
     action_mode: str = MOST_LIKELY
+    records_pausing: bool = True  # whether it has ``team.pauses_absent_agents``; else see `read_checkpoint`
 
 
 def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = False) -> None:
@@ -187,6 +188,7 @@ def read_manifest(path: StrPath) -> Manifest:
             action_mode=check_one_of(
                 "action_mode", record.get("action_mode", MOST_LIKELY), ACTION_MODES, ConfigurationError
             ),
+            records_pausing="pauses_absent_agents" in record["team"],
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
         raise CheckpointError(
@@ -263,7 +265,9 @@ def read_checkpoint(
     if manifest.version == legacy.VERSION:
         settings = parse_saved_settings(checkpoint.config, str(path))
         checkpoint = replace(checkpoint, **migrate_parts(vars(checkpoint), settings, str(path), problem))
-    pauses = manifest.team.pauses_absent_agents or _is_from_rllib(manifest, checkpoint.config)
+    if manifest.records_pausing:
+        return checkpoint
+    pauses = _is_from_rllib(manifest, checkpoint.config)
     return replace(checkpoint, team=replace(checkpoint.team, pauses_absent_agents=pauses))
 
 

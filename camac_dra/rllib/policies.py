@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -54,6 +54,13 @@ MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory
 logger = logging.getLogger(__name__)
 
 
+class _SortedSet(set[str]):
+    """Policy IDs in the same order in every process, since RLlib draws their weights in that order."""
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(sorted(super().__iter__()))
+
+
 def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any]:
     """Return the keyword arguments for ``config.multi_agent``.
 
@@ -71,10 +78,11 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
         agent: team.policies[policy_index]
         for agent, policy_index in zip(team.agent_ids, team.assignment, strict=True)
     }
-    return {
-        "policies": set(team.policies),
-        "policy_mapping_fn": lambda agent, *_, **__: policy_by_agent[agent],
-    }
+
+    def policy_of(agent: str, *_: Any, **__: Any) -> str:
+        return SHARED if sharing == SHARED else policy_by_agent[agent]  # held-out data may have more agents
+
+    return {"policies": _SortedSet(team.policies), "policy_mapping_fn": policy_of}
 
 
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:

@@ -158,7 +158,8 @@ class PPO(Learner[ActorCritic]):
         critic = make_critic(self.config, self.team, num_values, generator)
         scaler = ReturnScaler() if training.normalize_returns else None
         policy = ActorCritic(actor, critic, scaler, training.critic == "centralized")
-        policy.pauses_absent_agents = self.team.pauses_absent_agents
+        # A state that is cleared after every absence may as well pause.
+        policy.pauses_absent_agents = self.team.pauses_absent_agents or self.team.resets_absent_agents
         return policy
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
@@ -532,6 +533,8 @@ def _hidden_states(
     starts = as_tensor(_episode_starts(fragment, agents), policy.device)
     active = torch.ones_like(starts)  # the last observation is read for bootstrapping
     active[:-1] = as_tensor(fragment.active[:, :, agents], policy.device)
+    if fragment.truncated is not None:  # as is a truncated agent's final one
+        active[1:] |= as_tensor(fragment.truncated[:, :, agents], policy.device)
     hidden = policy.hidden_states(x.flatten(1, 2), memory, starts.flatten(1, 2), active.flatten(1, 2))
     hidden = hidden.unflatten(1, x.shape[1:3])
     before = hidden[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
