@@ -78,7 +78,7 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
 
 def _resolve_paths(data: Any, folder: Path) -> Any:
     """Return the data with ``./`` and ``../`` paths resolved against ``folder``."""
-    if isinstance(data, dict):
+    if type(data) is dict:  # tagged values stay as they are
         return {
             name: value if name == "training" else _resolve_paths(value, folder)
             for name, value in data.items()
