@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
@@ -13,11 +13,10 @@ from ray.rllib.core import COMPONENT_OPTIMIZER
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.learner.torch.torch_learner import TorchLearner
 from ray.rllib.core.learner.training_data import TrainingData
-from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
-from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.internals import make_train_batch
+from camac_dra.rllib.minibatches import epoch_minibatches, has_independent_rows, minibatches
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -38,7 +37,7 @@ class MaskedLoss(TorchLearner):
         In the second case, the actor's and critic's outputs are multiplied by 0. Backpropagation then gives
         both networks zero gradients, whereas a constant loss would give them none.
         """
-        if _valid_rows(batch):
+        if Columns.LOSS_MASK not in batch or batch[Columns.LOSS_MASK].any():
             return super().compute_loss_for_module(
                 module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
             )
@@ -70,16 +69,81 @@ class Resumable(TorchLearner):
             self.curr_log_alpha[name].data.fill_(value)
 
 
-class InStep(MaskedLoss):
-    """Learner mixin that makes all learners update the same modules the same number of times.
+class WholeEpochs(MaskedLoss):
+    """Learner mixin that gives each module ``num_epochs`` passes over its rows, however few they are.
 
-    Every module update averages gradients across learners, so an update blocks until all learners reach it.
-    Without this mixin, one learner would block the others forever in any of these cases:
+    RLlib fills a module's minibatch by repeating its rows, and counts each repetition as an epoch.
+
+    All learners update the same modules the same number of times. Every update averages gradients across
+    learners, so one learner would otherwise block the others forever in any of these cases:
 
     - The learner has no rows for a module, because the module's agents were inactive.
     - The learner has fewer minibatches than the others.
     - The learner raises an error.
     """
+
+    def _create_iterator_if_necessary(
+        self,
+        *,
+        training_data: TrainingData,
+        num_total_minibatches: int = 0,
+        num_epochs: int = 1,
+        minibatch_size: int | None = None,
+        shuffle_batch_per_epoch: bool = False,
+        **kwargs: Any,
+    ) -> Any:
+        batch, rows = self._common_batch(training_data)
+        if not rows:  # RLlib needs a minibatch with a module
+            return [batch]
+        size = minibatch_size or batch.count
+        if len(self.module) > 1 or max(rows.values()) < size:
+            per_epoch = {name: math.ceil(count / (minibatch_size or count)) for name, count in rows.items()}
+            return epoch_minibatches(batch, per_epoch, num_epochs, shuffle_batch_per_epoch)
+        # A single module that fills a minibatch is cut as in RLlib, across the epochs' boundaries.
+        (name,) = rows
+        count = max(num_epochs, num_total_minibatches or math.ceil(num_epochs * rows[name] / size))
+        if minibatch_size and has_independent_rows(batch[name]):
+            return minibatches(batch, minibatch_size, count, shuffle_batch_per_epoch)
+        return super()._create_iterator_if_necessary(
+            training_data=TrainingData(batch=batch),
+            num_total_minibatches=count,
+            num_epochs=num_epochs,
+            minibatch_size=minibatch_size,
+            shuffle_batch_per_epoch=shuffle_batch_per_epoch,
+            **kwargs,
+        )
+
+    def _common_batch(self, training_data: TrainingData) -> tuple[MultiAgentBatch, dict[str, int]]:
+        """Return the batch of the modules that all learners update, and the most rows that one has of each.
+
+        If there is nothing to learn from, the batch keeps its masked rows, and the second result is empty.
+        """
+        names = sorted(self.module.keys())
+        modules = {}
+        failure = None
+        try:
+            batch = make_train_batch(self, training_data)
+            modules = {
+                n: rows for n, rows in batch.policy_batches.items() if self.should_module_be_updated(n, batch)
+            }
+        except Exception as error:  # noqa: BLE001 (raised below, after notifying the other learners)
+            failure = error
+        own = [[_valid_rows(modules.get(name)), name not in modules, failure is not None] for name in names]
+        maxima = torch.tensor(own, dtype=torch.long, device=self.device)  # (modules, 3)
+        if self.config.num_learners > 1:
+            torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
+        counts, missing, failed = maxima.T.tolist()
+        if any(failed):
+            raise failure or TrainingDivergedError(
+                "another learner failed to build its train batch. See that learner's error for the cause"
+            )
+        common = {name: count for name, count, gap in zip(names, counts, missing, strict=True) if not gap}
+        rows = {name: count for name, count in common.items() if count}
+        return MultiAgentBatch({name: modules[name] for name in rows or common}, batch.env_steps()), rows
+
+
+class InStep(WholeEpochs):
+    """The learner mixin of the configurations with arrays."""
 
     def build(self) -> None:
         """Build the learner, and switch its Adam optimisers to the fused implementation.
@@ -94,52 +158,6 @@ class InStep(MaskedLoss):
                     if group["fused"] is None and group["foreach"] is None:
                         group["fused"] = True
 
-    def _create_iterator_if_necessary(
-        self,
-        *,
-        training_data: TrainingData,
-        num_total_minibatches: int = 0,
-        num_epochs: int = 1,
-        minibatch_size: int | None = None,
-        **kwargs: Any,
-    ) -> Any:
-        names = sorted(self.module.keys())
-        modules = {}
-        failure = None
-        try:
-            batch = make_train_batch(self, training_data)
-            modules = {
-                n: rows for n, rows in batch.policy_batches.items() if self.should_module_be_updated(n, batch)
-            }
-            size = minibatch_size or batch.count
-        except Exception as error:  # noqa: BLE001 (raised below, after notifying the other learners)
-            failure = error
-        # Count the minibatches needed to cover each module's rows; 0 if it has no valid rows.
-        rows = [_valid_rows(modules.get(name, {})) for name in names]
-        needed = [(num_epochs * amount + size - 1) // size if amount else 0 for amount in rows]
-        maxima = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self.device)
-        if self.config.num_learners > 1:
-            torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
-        stop, *needed = maxima.tolist()
-        if stop:
-            raise failure or TrainingDivergedError(
-                "another learner failed to build its train batch. See that learner's error for the cause"
-            )
-        if any(needed):  # RLlib needs at least one module
-            modules = {name: modules[name] for name, amount in zip(names, needed, strict=True) if amount}
-        batch = MultiAgentBatch(modules, batch.env_steps())
-        count = num_total_minibatches or max(1, *needed)
-        independent = modules and all(Postprocessing.ADVANTAGES in rows for rows in modules.values())
-        if minibatch_size and independent:  # V-trace needs steps in order
-            return minibatches(batch, minibatch_size, count, kwargs.get("shuffle_batch_per_epoch", False))
-        return super()._create_iterator_if_necessary(
-            training_data=TrainingData(batch=batch),
-            num_total_minibatches=count,
-            num_epochs=num_epochs,
-            minibatch_size=minibatch_size,
-            **kwargs,
-        )
-
 
 class RepeatedBatches(TorchLearner):
     """APPO learner that trains on each batch as often as the circular buffer would, within one update.
@@ -153,51 +171,14 @@ class RepeatedBatches(TorchLearner):
             yield from super()._create_iterator_if_necessary(**kwargs)
 
 
-def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) -> Iterator[MultiAgentBatch]:
-    """Yield ``count`` shuffled minibatches, each with ``size`` rows per module, repeating epochs as needed.
-
-    This function replaces RLlib's minibatch iterator, which does not shuffle the first epoch and copies every
-    row twice in each later epoch. The rows of an auction's conflict stay together.
-    """
-    row_indices = {
-        name: _shuffled_rows(rows, size, count, reshuffle) for name, rows in batch.policy_batches.items()
-    }
-    for index in range(count):
-        parts = {
-            name: SampleBatch({key: rows[key].index_select(0, row_indices[name][index]) for key in rows})
-            for name, rows in batch.policy_batches.items()
-        }
-        yield MultiAgentBatch(parts, batch.env_steps())
-
-
-def _shuffled_rows(rows: SampleBatch, size: int, count: int, reshuffle: bool) -> Sequence[torch.Tensor]:
-    """Return the row indices of ``count`` minibatches."""
-    device = rows[Columns.ACTIONS].device
-
-    def draw(population: int, per_minibatch: int) -> torch.Tensor:
-        epochs = math.ceil(count * per_minibatch / population)
-        orders = [torch.randperm(population, device=device) for _ in range(epochs if reshuffle else 1)]
-        return torch.cat(orders if reshuffle else orders * epochs)[: count * per_minibatch].view(count, -1)
-
-    if LOWER_BIDS not in rows:
-        return draw(len(rows), size).unbind()
-    ends = (rows[LOWER_BIDS] == 0).nonzero()[:, 0] + 1
-    lengths = ends.diff(prepend=ends.new_zeros(1))
-    indices = []
-    for conflicts in draw(len(ends), math.ceil(size * len(ends) / len(rows))):
-        offsets = (ends[conflicts] - lengths[conflicts].cumsum(0)).repeat_interleave(lengths[conflicts])
-        indices.append(offsets + torch.arange(len(offsets), device=device))
-    return indices
-
-
-def _valid_rows(batch: Any) -> int:
+def _valid_rows(batch: SampleBatch | None) -> int:
     """Return the number of rows in a module's batch, or 0 if the loss mask excludes all of them.
 
     If the mask excludes only some rows, those rows are still counted.
     """
-    if Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any():
+    if batch is None or (Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any()):
         return 0
-    return len(batch[Columns.OBS]) if Columns.OBS in batch else 0
+    return len(batch)
 
 
 @cache

@@ -11,20 +11,29 @@ from ray.rllib.algorithms.impala import IMPALAConfig
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.algorithms.sac import SACConfig
 from ray.rllib.callbacks.callbacks import RLlibCallback
+from ray.rllib.core.rl_module.multi_rl_module import MultiRLModuleSpec
+from ray.rllib.core.rl_module.torch import TorchRLModule
 
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
-from camac_dra.rllib.learners import RepeatedBatches
+from camac_dra.rllib.learners import RepeatedBatches, WholeEpochs
 from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
 from camac_dra.rllib.modules import NetworkSpec
-from camac_dra.rllib.run_sampling import EpisodeMeasures, ExperienceChecks, RunEnvironment, TimedEnvRunner
+from camac_dra.rllib.run_sampling import (
+    EpisodeMeasures,
+    ExperienceChecks,
+    NumberedEnvironment,
+    RunEnvironment,
+    TimedEnvRunner,
+)
 from camac_dra.rllib.scaling import ObservationScaling
 from camac_dra.rllib.strict import make_strict, with_mixin
 from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
+from camac_dra.training.starting_weights import policy_seed, seeded_torch
 from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import RLLIB_TYPES, Config
@@ -38,12 +47,13 @@ _TRAINING_SETTINGS = (
     "target_update_freq",
     "target_update_rate",
 )
+_SEED = "seed"  # key of ``model_config``
 _POLL_SECONDS = 0.02  # APPO's and IMPALA's wait for fragments; RLlib's 0 takes a whole core
 _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
 
 
-class _PPOByFragments(PPOArrays):
-    """`PPOArrays` whose iteration is one fragment per environment, however many agents are present.
+class _ByFragments(PPOConfig):
+    """PPO whose iteration is one fragment per environment, however many agents are present.
 
     ``train_batch_size_per_learner`` is only the upper bound that RLlib checks ``minibatch_size`` against.
     """
@@ -56,6 +66,18 @@ class _PPOByFragments(PPOArrays):
     def total_train_batch_size(self) -> int:
         """Return the number of environment steps per iteration."""
         return int(max(1, self.num_env_runners) * self.num_envs_per_env_runner * self.rollout_fragment_length)
+
+
+class _PPOByFragments(_ByFragments, PPOArrays):
+    """The same with arrays."""
+
+
+class _SeededSpec(NetworkSpec):
+    """The spec of a policy whose starting weights depend on its own seed, and not on the other policies."""
+
+    def build(self) -> TorchRLModule:
+        with seeded_torch(self.model_config[_SEED]):
+            return super().build()
 
 
 def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> AlgorithmConfig:
@@ -85,15 +107,18 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
 
     classes = _RECURRENT_CONFIG_CLASSES if model.recurrent_size else _CONFIG_CLASSES
     config: AlgorithmConfig = classes[training.algorithm]()
-    config.environment(RunEnvironment, env_config={"run": run}, disable_env_checking=True)
+    environment = NumberedEnvironment if config.env_runner_cls is None else RunEnvironment
+    config.environment(environment, env_config={"run": run}, disable_env_checking=True)
     config.multi_agent(
-        policies=set(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[agent]
+        policies=list(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[str(agent)]
     )
     settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
     settings |= {CRITIC: training.critic, PICTURE: team.picture}
-    config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
+    config.rl_module(rl_module_spec=_module_spec(settings, team, training.seed))
     config.callbacks(callbacks)
     make_strict(config)
+    if model.recurrent_size:  # the configurations with arrays have it already
+        config.learners(learner_class=with_mixin(WholeEpochs, config.learner_class))
     config.env_runners(env_runner_cls=with_mixin(TimedEnvRunner, config.env_runner_cls))
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
@@ -121,20 +146,33 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
     if isinstance(config, PPOConfig):
-        _configure_ppo(config, run, len(team.agent_ids))
+        _configure_ppo(config, run, team)
     else:
         _configure_asynchronous(config, run)
     return config
 
 
-def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
+def _module_spec(settings: dict[str, Any], team: PolicyMapping, seed: int) -> NetworkSpec | MultiRLModuleSpec:
+    """Return the spec of the policies' networks, whose weights `with_starting_weights` can rebuild."""
+    if len(team.policies) == 1:  # RLlib's learner sets this policy's seed itself
+        return NetworkSpec(model_config=settings)
+    specs = {
+        name: _SeededSpec(model_config=settings | {_SEED: policy_seed(seed, index)})
+        for index, name in enumerate(team.policies)
+    }
+    return MultiRLModuleSpec(rl_module_specs=specs)
+
+
+def _configure_ppo(config: PPOConfig, run: Config, team: PolicyMapping) -> None:
     """Apply the settings specific to PPO and AuctionPPO."""
     training = run.training
     num_envs, steps = sampled(run)
-    if isinstance(config, _PPOByFragments):
+    if isinstance(config, _ByFragments):
         config.env_runners(rollout_fragment_length=steps)
     env_steps = num_envs * max(1, training.num_workers) * steps
-    rows = env_steps * (1 if run.model.recurrent_size else num_agents)  # arrays count agent-steps
+    # A shared recurrent policy keeps RLlib's own bound on minibatches, which is in environment steps.
+    has_own_bound = run.model.recurrent_size and len(team.policies) == 1
+    rows = env_steps * (1 if has_own_bound else len(team.agent_ids))
     rows //= max(1, training.num_learners)
     if isinstance(config, PPOAuctions):
         config.training(rollouts_per_problem=training.rollouts_per_problem)
@@ -210,7 +248,7 @@ _CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
     "SAC": SACConfig,
 }
 _RECURRENT_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
-    "PPO": PPOConfig,
+    "PPO": _ByFragments,
     "APPO": APPOConfig,
     "IMPALA": IMPALAConfig,
 }

@@ -13,7 +13,6 @@ from ray.rllib.env.env_context import EnvContext
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
-from camac_dra.environment.vector_environment import shuffle_instances
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.training.environments import vector_factory
@@ -37,8 +36,6 @@ class RunEnvironment(RLlibEnvironment):
         super().__init__(problem, make_agreement(run))
         self.core.set_deferral_price(run.training.deferral_price)
         self.core.switch_cost = run.training.switch_cost
-        if config.worker_index:
-            shuffle_instances(self.core)
 
     @staticmethod
     def vectorized(
@@ -46,6 +43,44 @@ class RunEnvironment(RLlibEnvironment):
     ) -> VectorMultiAgentEnvironment:
         """Return the run's vector environment, which may be a third-party one."""
         return vector_factory(config["run"])(num_envs, seed, **options)
+
+
+class _AgentNumber(int):
+    """An agent's index, which RLlib's metrics show as its name."""
+
+    name: str
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class NumberedEnvironment(RunEnvironment):
+    """A `RunEnvironment` for RLlib's own env runner, whose agents' ids are numbers that print as names.
+
+    That runner samples the agents in the order of a set, which for strings differs between processes.
+    """
+
+    def __init__(self, config: EnvContext) -> None:
+        super().__init__(config)
+        self._numbers = {name: _AgentNumber(index) for index, name in enumerate(self.core.agent_ids)}
+        for name, number in self._numbers.items():
+            number.name = name
+        self.agents = list(self._numbers.values())
+        self.possible_agents = list(self.agents)
+        self.observation_spaces = self._numbered(self.observation_spaces)
+        self.action_spaces = self._numbered(self.action_spaces)
+
+    def reset(self, **options: Any) -> Any:  # type: ignore[override]
+        """Start an episode; see `RLlibEnvironment.reset`."""
+        return tuple(map(self._numbered, super().reset(**options)))
+
+    def step(self, action_dict: dict[Any, Any]) -> Any:  # type: ignore[override]
+        """Advance by one step; see `RLlibEnvironment.step`."""
+        actions = {self.core.agent_ids[number]: action for number, action in action_dict.items()}
+        return tuple(map(self._numbered, super().step(actions)))
+
+    def _numbered(self, by_name: Any) -> dict[Any, Any]:
+        return {self._numbers.get(name, name): value for name, value in by_name.items()}
 
 
 class EpisodeMeasures(RLlibCallback):

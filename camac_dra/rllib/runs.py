@@ -284,6 +284,8 @@ class RLlibTraining:
             self._send_state(self._latest)
         if self._replay_buffer is not None:
             self.rllib.local_replay_buffer = self._replay_buffer
+        elif self.rllib.local_replay_buffer is not None:
+            _seed_replay_buffer(self.rllib.local_replay_buffer, self.rllib.config.seed)
         self._replay_buffer = self.rllib.local_replay_buffer
         learners, wanted = self.rllib.config.num_learners, self._run.training.num_learners
         if learners < wanted:
@@ -304,6 +306,13 @@ class RLlibTraining:
                 f"{self._failures} attempts in a row have lost a process, and the last one lost {loss}. "
                 "Check that it has enough memory"
             )
+
+
+def _seed_replay_buffer(buffer: Any, seed: int) -> None:
+    """Make a buffer's samples repeat. RLlib gives it no seed, and samples the policies in a set's order."""
+    buffer.rng = np.random.default_rng(seed)
+    sample = buffer.sample
+    buffer.sample = lambda **options: sample(modules_to_sample=sorted(buffer.get_module_ids()), **options)
 
 
 def _logged_items(results: Mapping[str, Any], key: str) -> list[Any]:

@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
+import inspect
 import itertools
-from collections.abc import Callable, Mapping
-from typing import Any, ClassVar
+from collections.abc import Mapping
+from typing import Any
 
 import numpy as np
 from ray.rllib.env.env_context import EnvContext
+from ray.rllib.env.env_runner import EnvRunner
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.utils.typing import MultiAgentDict
 
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import Agreement
+from camac_dra.environment.settings import environment_section
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
+from camac_dra.utils.schema import EnvironmentConfig
 
 _env_counter = itertools.count()  # counts the environments that RLlib creates in this process
 
@@ -31,6 +35,8 @@ class RLlibEnvironment(MultiAgentEnv):
     flags are set, because RLlib would then treat the episode as terminated and would not bootstrap. An agent
     that leaves is not marked as terminated, because RLlib does not let a terminated agent return.
 
+    In RLlib's evaluation runners, it plays the problem's held-out data: that of its ``evaluation`` section.
+
     `graph` and `field` observations are matrices. RLlib has no default network for those, so they need a
     custom RLModule.
 
@@ -39,13 +45,10 @@ class RLlibEnvironment(MultiAgentEnv):
         observation_spaces, action_spaces: spaces by agent.
         core: the underlying `VectorEnvironment`, with one environment.
         gave_way: (N,) fraction of each agent's requests in the last episode that was not granted.
-        vectorized: builds a batched version of this environment that uses arrays instead of dicts. Env
-            runners that support such environments can use it in place of this wrapper.
     """
 
     gave_way: np.ndarray
     shows_rows = True  # see `ThirdPartyEnvironment`
-    vectorized: ClassVar[Callable[..., VectorMultiAgentEnvironment]] = VectorEnvironment
 
     def __init__(self, config: Mapping[str, Any], agreement: Agreement | None = None) -> None:
         """Build the environment from RLlib's `env_config`.
@@ -55,9 +58,12 @@ class RLlibEnvironment(MultiAgentEnv):
         Raises:
             ConfigurationError: a setting is invalid.
         """
-        self._env = Environment(dict(config), agreement)
+        runner = _creating_runner()
+        self._env = Environment(_problem_for(runner, config), agreement)
         self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # training default
         self.core = self._env.core
+        if _draws_instances(runner, getattr(config, "worker_index", 0)):
+            shuffle_instances(self.core)
         self.agents = list(self._env.agent_ids)
         self.possible_agents = list(self.agents)
         self.observation_spaces = dict.fromkeys(self.agents, self._env.observation_space)
@@ -68,6 +74,13 @@ class RLlibEnvironment(MultiAgentEnv):
             entropy = [self.core.config.seed, config.worker_index or 0, next(_env_counter)]
             self._seed_rng = np.random.default_rng(entropy)
         super().__init__()
+
+    @staticmethod
+    def vectorized(
+        config: Mapping[str, Any], num_envs: int = 1, seed: int | None = None, *args: Any, **options: Any
+    ) -> VectorMultiAgentEnvironment:
+        """Return a batched version with arrays instead of dicts, given `VectorEnvironment`'s arguments."""
+        return VectorEnvironment(_problem_for(_creating_runner(), config), num_envs, seed, *args, **options)
 
     @property
     def episode_measures(self) -> dict[str, float]:
@@ -103,7 +116,7 @@ class RLlibEnvironment(MultiAgentEnv):
         """
         result = self._env.advance(action_dict)
         over = not self._env.running
-        rewards = zip(self.agents, result.rewards[0].tolist(), strict=True)
+        rewards = zip(self._env.agent_ids, result.rewards[0].tolist(), strict=True)
         rewarded = dict(itertools.compress(rewards, result.active[0]))
         observations = self._env.observations(everybody=over)
         infos = self._env.infos(result)
@@ -115,6 +128,33 @@ class RLlibEnvironment(MultiAgentEnv):
     def close(self) -> None:
         """End the episode."""
         self._env.close()
+
+
+def _creating_runner() -> EnvRunner | None:
+    """Return the env runner whose ``make_env`` has led to this call, if any.
+
+    RLlib gives an evaluation runner's environment the same arguments as a training runner's.
+    """
+    frame = inspect.currentframe()
+    while frame is not None:
+        if frame.f_code.co_name == "make_env" and isinstance(runner := frame.f_locals.get("self"), EnvRunner):
+            return runner
+        frame = frame.f_back
+    return None
+
+
+def _problem_for(runner: EnvRunner | None, config: Mapping[str, Any]) -> EnvironmentConfig:
+    problem = environment_section(config)
+    return problem.held_out() if runner is not None and runner.config.in_evaluation else problem
+
+
+def _draws_instances(runner: EnvRunner | None, worker_index: int | None) -> bool:
+    """Return whether other environments play the same file, and would all begin at its first instance."""
+    if runner is None:
+        return bool(worker_index)
+    config = runner.config
+    is_training_worker = bool(worker_index) and not config.in_evaluation
+    return is_training_worker or config.num_envs_per_env_runner > 1 or config.num_env_runners > 1
 
 
 def make_env_context(config: Mapping[str, Any], **placement: int) -> EnvContext:

@@ -140,8 +140,7 @@ class ReplayDynamics(Queues):
             self.starts = rng.integers(self._last_start + 1, size=self.num_envs)
         else:
             num_windows = self._last_start // self.episode_length + 1
-            first = episode * self.num_envs
-            self.starts = (first + np.arange(self.num_envs)) % num_windows * self.episode_length
+            self.starts = self.choose_instances(num_windows, rng, episode) * self.episode_length
         return super().begin(rng, episode)
 
     def draw(self, rng: np.random.Generator, time: int) -> Draw:

@@ -216,7 +216,7 @@ class ReplayConfig(Section):
     order: Order = setting(
         "random",
         "Choose whether episodes start at random points or cover consecutive parts of the trace. In "
-        "consecutive order, each parallel environment takes the next part.",
+        "consecutive order, each parallel environment takes the next part, and workers draw parts at random.",
     )
     day_length: Positive | None = setting(
         None,
@@ -327,7 +327,7 @@ class SessionsConfig(Section):
     order: Order = setting(
         "random",
         "Choose whether episodes cover random days or consecutive days. Consecutive days begin with the "
-        "first day, and each parallel environment takes the next day.",
+        "first day, and each parallel environment takes the next day. Workers draw days at random.",
     )
     timezone: Text | None = setting(
         None,

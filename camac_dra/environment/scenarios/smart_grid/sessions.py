@@ -220,7 +220,7 @@ class SessionsDynamics(Queues):
         if self.settings.order == "random":
             self.days = rng.integers(num_days, size=self.num_envs)
         else:
-            self.days = (episode * self.num_envs + np.arange(self.num_envs)) % num_days
+            self.days = self.choose_instances(num_days, rng, episode)
         self.price_days = self.days
         if self.settings.shuffle_prices:
             self.price_days = rng.integers(num_days, size=self.num_envs)
