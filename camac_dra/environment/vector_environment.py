@@ -516,7 +516,7 @@ class VectorEnvironment:
         world = self._tile(self.dynamics.begin(rng, self._episode))
         self.state = build_state(self.dynamics, self._tile(self.dynamics.draw(rng, 0)), 0, weights, world)
         self._episode += 1
-        auctions = config.mechanism == "highest_bid"
+        auctions = config.has_auctions
         self._totals = Totals((*weights.shape, self.num_resources), self.num_groups, auctions=auctions)
         self._preferences.begin(self._rngs["preference"])
         self._objective = Objective.of(weights, self.constraints, config)

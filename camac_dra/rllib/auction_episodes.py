@@ -1,7 +1,8 @@
 """The samples of `PPOAuctions`: the bids of whole episodes, grouped into conflicts.
 
-A conflict is a set of bids in one step that are linked by shared capacities, some granted and some not. Its
-rows are consecutive, the highest bid first.
+With ``highest_bid``, a conflict is a set of bids in one step that are linked by shared capacities, some
+granted and some not. A user's conflict resolver may compare any bids, so all those of a step form one
+conflict. A conflict's rows are consecutive, the highest bid first.
 
 Axes: T steps, B environments, K capacity groups, R resources, Q bids.
 """
@@ -68,24 +69,33 @@ class AuctionEpisodes(LacksEpisodeData, MultiAgentEpisode):
         """Do nothing; see `ArrayEpisodes`."""
 
 
-def conflict_columns(bids: Bids, advantages: np.ndarray) -> dict[str, np.ndarray]:
+def conflict_columns(
+    bids: Bids, advantages: np.ndarray, *, whole_ranking: bool = False
+) -> dict[str, np.ndarray]:
     """Return the rows of all conflicts among ``bids``, given each step's ``advantages`` (T, B).
 
-    The loss mask keeps a conflict's rows down to its last winner, since that ranking decides the grants.
+    The loss mask keeps the ranks that can decide the grants. For ``highest_bid``, those end at the last
+    winner, after which no bid fits in any order. Any other resolver needs the ``whole_ranking``.
     """
-    conflict = _linked_bids(bids)
-    num_winners = np.bincount(conflict, bids.won)
-    rows = np.flatnonzero(((num_winners > 0) & (num_winners < np.bincount(conflict)))[conflict])
+    if whole_ranking:
+        conflict = bids.auction
+        is_contested = np.bincount(conflict) > 1
+    else:
+        conflict = _linked_bids(bids)
+        num_winners = np.bincount(conflict, bids.won)
+        is_contested = (num_winners > 0) & (num_winners < np.bincount(conflict))
+    rows = np.flatnonzero(is_contested[conflict])
     rows = rows[np.lexsort((-bids.value[rows], conflict[rows]))]
     last = np.searchsorted(conflict[rows], conflict[rows], side="right") - 1
+    lower_bids = last - np.arange(len(rows))
     won = bids.won[rows]
     wins_so_far = np.cumsum(won)
     return {
         Columns.OBS: bids.observation[rows],
         SCORES: bids.score[rows],
-        LOWER_BIDS: last - np.arange(len(rows)),
+        LOWER_BIDS: lower_bids,
         Columns.ACTIONS: won,
-        Columns.LOSS_MASK: won | (wins_so_far < wins_so_far[last]),
+        Columns.LOSS_MASK: lower_bids > 0 if whole_ranking else won | (wins_so_far < wins_so_far[last]),
         Columns.ADVANTAGES: advantages.take(bids.auction[rows]).astype(np.float32),
     }
 

@@ -33,9 +33,9 @@ from camac_dra.rllib.auction_episodes import (
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
+from camac_dra.rllib.ranking_check import check_ranking_decides
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
-from camac_dra.utils.schema.algorithms import AUCTION_RULES
 
 
 class AuctionEnvRunner(ArrayEnvRunner):
@@ -82,7 +82,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         """Return the environment. Errors in sampling reach the driver, unlike those of a runner's start."""
         core = self.env.core
         assert isinstance(core, VectorEnvironment)
-        core.config.must_have("with PPOAuctions", action_type="priority", agreement=None, **AUCTION_RULES)
+        core.config.must_have("with PPOAuctions", action_type="priority", agreement=None)
+        core.config.must_have_auctions("with PPOAuctions")
         if not isinstance(module := self.module[self._policy], BidderModule):
             raise CapabilityError(
                 f"rl_module_spec: PPOAuctions needs a network from network_spec, got {type(module).__name__}"
@@ -106,7 +107,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         num_steps = core.episode_length * self.num_envs
         by_agent = [num_steps] * core.num_agents
         self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
-        return AuctionEpisodes(conflict_columns(bids, advantages), num_steps, self._policy)
+        columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
+        return AuctionEpisodes(columns, num_steps, self._policy)
 
     def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray]:
         """Hold one step's auctions, and return the bids and the team's rewards (B,)."""
@@ -120,6 +122,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
         actions = np.zeros((*core.present.shape, 1), np.float32)
         actions[env_index, agent, 0] = module.actor.head.to_environment(torch.from_numpy(values))
+        if explore and core.config.has_custom_auction:
+            check_ranking_decides(core, actions[..., 0], self._noise)
         result = self.env.step(actions)
         self._track_episodes(result)
 

@@ -1,8 +1,8 @@
 """RLlib's PPO with the conflict resolver's auction as its action distribution.
 
 Every agent bids its network's score plus Gumbel noise, so the winner of a conflict follows the softmax of the
-scores. PPO's ratio is that of the winner's probability. Instead of a critic, the baseline is the mean return
-of several rollouts of the same problem. The algorithm, the learner and the loss are RLlib's.
+scores. PPO has a ratio for each rank that the resolver can use. Instead of a critic, the baseline is the
+mean return of several rollouts of the same problem. The algorithm, the learner and the loss are RLlib's.
 """
 
 from __future__ import annotations
@@ -39,9 +39,10 @@ class AuctionPPO(ArrayPPO):
 
 
 class PPOAuctions(PPOArrays):
-    """Configuration for RLlib's PPO on a problem with ``mechanism: highest_bid``.
+    """Configuration for RLlib's PPO on a problem whose conflicts are auctions.
 
-    The environment needs ``action_type: priority`` and ``contention: 0``, and all agents share one policy. A
+    The mechanism is ``highest_bid``, or a user's function that depends only on the ranking of the bids. The
+    environment needs ``action_type: priority`` and ``contention: 0``, and all agents share one policy. A
     train batch holds at least one whole episode per environment. ``minibatch_size`` counts bids in conflicts.
     """
 

@@ -31,7 +31,7 @@ from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.auctions import ConflictsToBatch
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
-from camac_dra.rllib.learners import minibatches
+from camac_dra.rllib.minibatches import minibatches
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights

@@ -245,7 +245,7 @@ def shortfalls_for(env: VectorEnvironment) -> Shortfalls | ScenarioShortfalls | 
     """Return the account of unmet demand that suits a scenario, or None if its agents only bid for turns."""
     if env.dynamics.has_patience:  # plain queues
         return Shortfalls(env.agent_ids, env.resource_ids, env.constraints.groups)
-    if env.config.mechanism == "highest_bid":
+    if env.config.has_auctions:
         return None
     return ScenarioShortfalls(env.agent_ids, env.constraints.groups)
 

@@ -14,7 +14,7 @@ import numpy as np
 
 from camac_dra.environment.allocation import get_mechanism, is_deterministic
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.custom import CustomMechanism
+from camac_dra.environment.allocation.custom import CustomAuction, CustomMechanism
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.serving import in_whole_units, lottery
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -57,6 +57,8 @@ class ContentionModel:
         # The lottery is drawn once per step, so that counterfactual steps use the same order.
         self._allocate = get_mechanism("first_come" if self.is_random else self.mechanism)
         if isinstance(self._allocate, CustomMechanism):
+            if config.has_custom_auction:
+                self._allocate = CustomAuction(self._allocate.resolve)
             sample = (
                 2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
             )
@@ -103,8 +105,9 @@ class ContentionModel:
         )
         if (whole := self.whole) and self.mechanism not in ("whole", "highest_bid"):
             grants = np.array(grants)
+            wanted = grants if isinstance(self._allocate, CustomAuction) else requests  # bids are no amounts
             grants[..., whole] = in_whole_units(
-                grants[..., whole], requests[..., whole], available[..., whole], self.groups
+                grants[..., whole], wanted[..., whole], available[..., whole], self.groups
             )
         return Resolution(load, overload, share, grants)
 

@@ -14,6 +14,7 @@ from camac_dra.environment.allocation.groups import FloatArray, Groups
 from camac_dra.utils.errors import ConfigurationError
 
 _ROUNDING = 1e-6  # relative tolerance for rounding errors in sums
+_EQUAL = 1e-12  # relative difference up to which a grant is the request itself
 _SETTING = "environment.mechanism"
 
 
@@ -91,3 +92,27 @@ class CustomMechanism:
                 f"{_SETTING}: {self.name} must return finite grants of 0 or more, got {invalid:g}"
             )
         return granted
+
+
+class CustomAuction(CustomMechanism):
+    """Wraps a user's function that receives bids: each request is a share of the maximum request ``most``.
+
+    As in `highest_bid`, an agent bids for all of ``most``. The function may grant up to that amount, and an
+    agent whose request it grants in full receives that amount.
+    """
+
+    def __call__(
+        self, requests: FloatArray, capacity: FloatArray, groups: Groups, **extras: Any
+    ) -> FloatArray:
+        """Return the grants (B, N, R), scaled down in proportion if they exceed a capacity."""
+        granted = self._call(requests, capacity, groups, extras)
+        most = np.where(requests > 0.0, extras["most"], 0.0)
+        is_whole = np.abs(granted - requests) <= _EQUAL * requests
+        return proportional(np.where(is_whole, most, np.minimum(granted, most)), capacity, groups)
+
+    def validate(self, requests: FloatArray, capacity: FloatArray, groups: Groups) -> None:
+        """Raise `ConfigurationError` if the function fails on sample bids, or returns invalid grants.
+
+        Limits are not checked, since a function may rely on the sizes of its scenario's requests.
+        """
+        self(requests, capacity, groups, weights=np.ones(requests.shape[:2]), order=None, most=requests)

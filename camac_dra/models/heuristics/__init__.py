@@ -58,7 +58,7 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     exception is `RandomRequests`, which is included in those cases too.
     """
     dynamics_type = dynamics_class(problem)
-    requests_amounts = dynamics_type.num_choices is None and problem.mechanism != "highest_bid"
+    requests_amounts = dynamics_type.num_choices is None and not problem.has_auctions
     candidates = (
         *(_CLASSES if requests_amounts else (RandomRequests,)),
         *dynamics_type.heuristics,

@@ -13,6 +13,7 @@ from pydantic import Field
 
 from camac_dra.utils.schema.algorithms import (
     ALGORITHM_SPECS,
+    AUCTION_PPO,
     RLLIB_SPECS,
     algorithms_with,
     bidding_spec,
@@ -407,6 +408,8 @@ class Config(Section):
                     path,
                     f"must be {shown(value)} with training.algorithm {algorithm!r}, got {shown(actual)}",
                 )
+        if algorithm == AUCTION_PPO and self.environment.factory is None:
+            yield from self.environment.auction_faults(f"with training.algorithm {algorithm!r}")
         if algorithm == "SAC" and model.type not in ALGORITHM_SPECS:
             yield "model.type", f"must be sac with training.algorithm 'SAC', got {model.type!r}"
         if replays is not None and self.environment.factory is not None:

@@ -219,14 +219,12 @@ ALGORITHM_SPECS = {  # by ``model.type``
 }
 
 AUCTION_PPO = "AuctionPPO"
-AUCTION_RULES = {"mechanism": "highest_bid", "contention": 0.0}  # only the ranking of the bids may matter
 RLLIB_SPECS = {  # by ``training.algorithm``, for those that this project's trainer lacks
     AUCTION_PPO: AlgorithmSpec(
         ALGORITHM_SPECS["actor_critic"].learner,  # it only checks the network before RLlib starts
         required={"environment.action_type": "priority", "environment.credit": "individual"},
         preconditions={
             "environment.factory": None,
-            **{f"environment.{name}": value for name, value in AUCTION_RULES.items()},
             "environment.agreement": None,
             "coordination.protocol": "none",
             "training.policies": "shared",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 from pydantic.json_schema import SkipJsonSchema
 
@@ -471,9 +471,33 @@ class EnvironmentConfig(ForeignProblem):
         return index if 0 <= index < self.num_agents else -1
 
     @property
+    def has_custom_auction(self) -> bool:
+        """Whether a user's conflict resolver decides an auction: it gets bids, and there is no contention."""
+        is_custom = self.mechanism not in get_args(KnownMechanism)
+        return is_custom and self.action_type == "priority" and not self.contention
+
+    @property
+    def has_auctions(self) -> bool:
+        """Whether a request of any size is a bid for the agent's maximum request."""
+        return self.mechanism == "highest_bid" or self.has_custom_auction
+
+    def auction_faults(self, reason: str) -> Iterator[tuple[str, str]]:
+        """Yield (path, message) if conflicts are not auctions without contention; see `must_have`."""
+        if self.contention:
+            yield "environment.contention", f"must be 0.0 {reason}, got {shown(self.contention)}"
+        elif not self.has_auctions:
+            allowed = "'highest_bid', or your own function with action_type 'priority',"
+            yield "environment.mechanism", f"must be {allowed} {reason}, got {shown(self.mechanism)}"
+
+    def must_have_auctions(self, reason: str) -> None:
+        """Raise `ConfigurationError` for any of the `auction_faults`."""
+        for path, message in self.auction_faults(reason):
+            raise ConfigurationError(f"{path}: {message}")
+
+    @property
     def has_indivisible_grants(self) -> bool:
         """Whether whole requests or whole units are granted."""
-        return bool(self.whole_units) or self.mechanism in ("whole", "highest_bid")
+        return bool(self.whole_units) or self.mechanism == "whole" or self.has_auctions
 
     def resource_index(self, name: str) -> int:
         """Return the index of a resource, or -1 if there is no such resource."""

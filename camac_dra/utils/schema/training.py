@@ -97,7 +97,7 @@ class TrainingConfig(Section):
     )
     algorithm: Literal["PPO", "AuctionPPO", "APPO", "IMPALA", "DQN", "SAC"] = setting(
         "PPO",
-        "Choose the RLlib algorithm. AuctionPPO is PPO on the winners of the highest_bid mechanism. APPO and "
+        "Choose the RLlib algorithm. AuctionPPO is PPO on the ranking of the bids in an auction. APPO and "
         "IMPALA are asynchronous.",
         If.RLLIB,
     )

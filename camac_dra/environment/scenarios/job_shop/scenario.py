@@ -13,7 +13,6 @@ from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.algorithms import AUCTION_RULES
 from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop
@@ -55,7 +54,8 @@ class ShopScenario(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the orders, if a file is given; see `OrderFile.read`."""
         super().__init__(problem, constraints, num_envs)
-        problem.must_have("in a job shop", holding_cost=0.0, **AUCTION_RULES)
+        problem.must_have("in a job shop", holding_cost=0.0)
+        problem.must_have_auctions("in a job shop")
         if problem.constraints != ConstraintsConfig():
             raise ConfigurationError(
                 "environment.constraints: must be empty in a job shop, where all orders share every machine"
