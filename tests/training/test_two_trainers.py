@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 import torch
-from torch.optim.optimizer import register_optimizer_step_post_hook
 
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.starting_weights import with_starting_weights
@@ -36,25 +35,28 @@ def digest(policy: Any) -> list[str]:
     return [hashlib.sha256(each.numpy().tobytes()).hexdigest() for each in weights]
 
 
+def step_counts(state: Any) -> list[int]:
+    """Return the steps that optimisers have counted, wherever their nested state holds them."""
+    if isinstance(state, dict):
+        return [int(state["step"])] if "step" in state else step_counts(list(state.values()))
+    return [count for part in state for count in step_counts(part)] if isinstance(state, list) else []
+
+
 def train(settings: dict[str, Any]) -> dict[str, Any]:
     """Train for one iteration, and return digests of the weights and the steps that the optimisers count."""
     problem = {"num_agents": 5, "max_episode_length": 6}
     training = {"policies": "per_agent", "seed": 5, "num_envs": 2, "fragment_length": 8, "num_epochs": EPOCHS}
     base = {"environment": problem, "model": {"hidden_sizes": [4]}, "training": training}
     algorithm = make_algorithm(build_config(base, settings))
-    steps: dict[int, float] = {}
-    hook = register_optimizer_step_post_hook(
-        lambda optimizer, *_: steps.update({id(optimizer): steps.get(id(optimizer), 0) + 1})
-    )
     try:
         first = digest(algorithm.joint_policy())
         algorithm.train()
         trained = algorithm.joint_policy()
+        steps = step_counts(algorithm.get_training_state()["learner"]["optimizers"])
     finally:
-        hook.remove()
         algorithm.stop()
     rebuilt = digest(with_starting_weights(trained))
-    return {"first": first, "rebuilt": rebuilt, "trained": digest(trained), "steps": list(steps.values())}
+    return {"first": first, "rebuilt": rebuilt, "trained": digest(trained), "steps": steps}
 
 
 @pytest.mark.slow
