@@ -155,10 +155,17 @@ def test_a_resolver_that_calls_highest_bid_makes_its_schedules(resolver):
         env = VectorEnvironment({**shop(), "mechanism": mechanism}, 8, autoreset=False)
         env.reset(0)
         rng = np.random.default_rng(0)
-        while not (result := env.step(rng.uniform(0.5, 1.0, (8, env.num_agents, 1)))).done.any():
+        while not (result := env.step(rng.random((8, env.num_agents, 1)))).done.any():
             pass
         makespans.append([episode["makespan"] for episode in result.episodes])
     assert makespans[0] == makespans[1]
+
+
+def test_a_partial_grant_that_equals_the_bid_stays_partial():
+    env = VectorEnvironment({**PROBLEM, "mechanism": remainder})
+    env.reset()
+    grants = env.step(np.array([[[0.9], [0.5], [0.1], [0.1]]])).info["grants"]
+    assert grants[0].sum(axis=1).tolist() == [1, 1, 0, 1]
 
 
 @pytest.mark.slow

@@ -10,11 +10,13 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.allocation.filling import proportional
-from camac_dra.environment.allocation.groups import FloatArray, Groups
+from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
+from camac_dra.environment.allocation.serving import highest_bid
 from camac_dra.utils.errors import ConfigurationError
 
 _ROUNDING = 1e-6  # relative tolerance for rounding errors in sums
 _EQUAL = 1e-12  # relative difference up to which a grant is the request itself
+_SHADING = 1.0 - 1e-10  # so that a partial grant never equals a round bid, such as 3 units of 4
 _SETTING = "environment.mechanism"
 
 
@@ -104,11 +106,14 @@ class CustomAuction(CustomMechanism):
     def __call__(
         self, requests: FloatArray, capacity: FloatArray, groups: Groups, **extras: Any
     ) -> FloatArray:
-        """Return the grants (B, N, R), scaled down in proportion if they exceed a capacity."""
+        """Return the grants (B, N, R). If they exceed a capacity, the higher bidders keep theirs."""
+        requests = requests * _SHADING
         granted = self._call(requests, capacity, groups, extras)
         most = np.where(requests > 0.0, extras["most"], 0.0)
         is_whole = np.abs(granted - requests) <= _EQUAL * requests
-        return proportional(np.where(is_whole, most, np.minimum(granted, most)), capacity, groups)
+        amounts = np.where(is_whole, most, np.minimum(granted, most))
+        bids = (requests / np.maximum(most, SMALLEST)).max(axis=2, keepdims=True)  # (B, N, 1)
+        return highest_bid(bids * amounts, capacity, groups, order=extras["order"], most=amounts)
 
     def validate(self, requests: FloatArray, capacity: FloatArray, groups: Groups) -> None:
         """Raise `ConfigurationError` if the function fails on sample bids, or returns invalid grants.

@@ -21,6 +21,7 @@ from camac_dra.models.heuristics.rules import (
     TunedAIMD,
 )
 from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
@@ -58,6 +59,11 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     exception is `RandomRequests`, which is included in those cases too.
     """
     dynamics_type = dynamics_class(problem)
+    if problem.has_custom_auction and dynamics_type.heuristics:
+        warn_once(
+            "environment.mechanism: the baselines bid as if the highest bid won. If your resolver prefers "
+            "other ranks, they are weaker than they could be"
+        )
     requests_amounts = dynamics_type.num_choices is None and not problem.has_auctions
     candidates = (
         *(_CLASSES if requests_amounts else (RandomRequests,)),
