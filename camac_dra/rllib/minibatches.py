@@ -104,4 +104,6 @@ def _select(rows: SampleBatch, indices: torch.Tensor) -> SampleBatch:
             return {key: select(part) for key, part in column.items()}
         return column.index_select(0, indices)
 
-    return SampleBatch(select(rows), _zero_padded=rows.zero_padded)
+    selected = SampleBatch(select(rows))
+    selected.zero_padded = rows.zero_padded
+    return selected
