@@ -46,6 +46,10 @@ class ComparisonWithSavings(Comparison):
 class PricedComparison(ComparisonWithSavings):
     """Results on a price trace. The verdict's rival is the rule or planner that saves the most."""
 
+    @property
+    def score_metric(self) -> None:
+        """None, since the savings decide."""
+
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
 

@@ -10,6 +10,7 @@ from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.progress import expect_stages
 from camac_dra.training.evaluation.tasks.third_party import ThirdPartyTask
 from camac_dra.training.evaluation.workers.spreading import Planned
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -27,7 +28,7 @@ class CompetitiveTask(ThirdPartyTask):
 
     def variant(self, config: Config) -> Self:
         """Keep the game competitive with other options, without probing them."""
-        if config.environment.factory_options != self.config.environment.factory_options:
+        if plain(config.environment.factory_options) != plain(self.config.environment.factory_options):
             config = config.with_value("environment.competitive", True)
         return super().variant(config)
 

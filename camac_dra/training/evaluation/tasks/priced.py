@@ -39,10 +39,15 @@ class PricedTask(AllocationTask):
         at_once = BaselineJob(at_once_rule(self.config.environment.held_out()).name)
         return [at_once, *(job for job in super().baseline_jobs(heuristics) if job != at_once)]
 
+    @property
+    def _is_ranked_by_ledger(self) -> bool:
+        """Whether the agents learn from the ledger in place of rewards, and no other metric is set."""
+        config = self.config
+        return bidding_spec(config.model.bidding).ranked_by_ledger and config.environment.score_metric is None
+
     def _checkpoint_score(self, result: EvaluationResult) -> float:
-        """Return the ledger's score if the way of bidding asks for it, and no other metric decides."""
-        by_ledger = bidding_spec(self.config.model.bidding).ranked_by_ledger and not self.scenario_metric()
-        if by_ledger and result.ledger is not None:
+        """Return the ledger's score if the way of bidding asks for it."""
+        if self._is_ranked_by_ledger and result.ledger is not None:
             return result.ledger.score
         return super()._checkpoint_score(result)
 
@@ -58,7 +63,8 @@ class PricedTask(AllocationTask):
         at_once = baselines.by_name.get(at_once_rule(self.config.environment.held_out()).name)
         if at_once is None:  # it ran out of time
             return super()._comparison_factory(results, baselines)
-        kind = ComparisonWithSavings if self.scenario_metric() else PricedComparison
+        savings_decide = self._is_ranked_by_ledger or self.scenario_metric() is None
+        kind = PricedComparison if savings_decide else ComparisonWithSavings
         return partial(kind, savings=Savings.of(results, at_once, baselines.reference))
 
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Hashable, Iterator, Sequence, Set
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from itertools import zip_longest
 from typing import Any, TypeVar
 
 import cloudpickle
@@ -84,8 +83,8 @@ class JobQueue:
             self._lost.clear()  # RLlib restarts an actor under the same handle
         pickled = cloudpickle.dumps(function)
         deadline = time.monotonic() + seconds_left()
-        pairs = zip_longest(arguments, claims, fillvalue=frozenset())
-        jobs = [_Job(pickled, tuple(each), deadline, frozenset(claimed)) for each, claimed in pairs]
+        pairs = zip(arguments, claims or [frozenset()] * len(arguments), strict=True)
+        jobs = [_Job(pickled, each, deadline, claimed) for each, claimed in pairs]
         self.waiting += jobs
         return partial(self._results, function, jobs)
 
