@@ -26,7 +26,6 @@ from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, network_spec, sa
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.environment.rllib_apis import TWO, Matching
 
@@ -114,13 +113,6 @@ def test_example_is_learned(
     trained, *others = rewards(tmp_path)  # random actions and the starting weights
     assert trained >= least
     assert trained > max(others)
-
-
-def test_recurrent_network_warns_of_turns(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    warn_once.cache_clear()
-    factory = f"{CLASSES}.multi_agent.tic_tac_toe.TicTacToe"
-    assert train(tmp_path, factory, None, f"{BRIEFLY} --model.recurrent_size 4") == 0
-    assert "hidden state is cleared while it waits" in caplog.text
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])

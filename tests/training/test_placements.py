@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -14,7 +15,9 @@ from camac_dra.environment.foreign.placements import NUM_EPISODE_INDICES, RESERV
 from camac_dra.training.evaluation.third_party import rows
 from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
-from camac_dra.training.evaluation.third_party.reuse import reused_instances
+from camac_dra.training.evaluation.third_party.reuse import exclusive_episodes, reused_instances
+from camac_dra.training.evaluation.workers.own_workers import EvaluationWorker
+from camac_dra.training.evaluation.workers.spreading import current_queue, dispatch, spreading
 from camac_dra.training.experiment import Experiment
 from tests.training.gate import gate_config
 
@@ -60,6 +63,26 @@ def test_workers_take_turns_with_an_episodes_indices(
     in_workers = {name for name, _, process in instances if int(process) != os.getpid()}
     assert {"1_0", "2_0"} < in_workers
     assert any(name.startswith("0_") for name in in_workers)
+
+
+@pytest.mark.slow
+def test_an_episode_waits_for_the_worker_that_plays_it(
+    ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(rows, "CHEAP_SECONDS", 0.0)
+    factory = ForeignFactory.of(gate_config(tmp_path).environment)
+    actors = [ray_cluster.remote(num_cpus=0)(EvaluationWorker).remote() for _ in range(2)]
+    with ExitStack() as stack:
+        for actor in actors:
+            stack.callback(ray_cluster.kill, actor)
+        stack.enter_context(spreading(2, lambda: actors))
+        planned = [rows.PolicyRow(factory, 1, 0, RandomPolicy()).plan() for _ in range(2)]
+        dispatch()
+        with exclusive_episodes(factory, 0):
+            dispatch()
+            assert len(current_queue().waiting) == 1
+        first, second = (result().reward for result in planned)
+    assert first == second
 
 
 def test_long_evaluations_use_their_indices_again(tmp_path: Path) -> None:

@@ -65,8 +65,6 @@ class ThirdPartyTask(Task):
                 "turn-based. Use dqn or actor_critic with training.team_reward"
             )
         env.reset(self.config.training.seed)
-        if env.discounts_own_moves and not env.present.all() and model.recurrent_size is not None:
-            warn_once("model.recurrent_size: a player's hidden state is cleared while it waits for its turn")
         if self.config.environment.observes_neighbours and env.present.sum() == 1 < len(env.agent_ids):
             warn_once(
                 f"model.type: {model.type!r} reads only the neighbours that act in the same step, but an "
