@@ -55,7 +55,8 @@ def reads_rows(module: TorchRLModule) -> bool:
         return bool(settings["shows_rows"])
     if settings.get(READS_ROWS, True) is None:
         space = without_mask(module.observation_space)
-        rows = isinstance(space, RowSpace) or _fails_on_whole_observation(module, tuple(space.shape))
+        may_be_rows = isinstance(space, RowSpace) or len(space.shape) < 2  # a connector may flatten rows
+        rows = may_be_rows or _fails_on_whole_observation(module, tuple(space.shape))
         module.model_config = settings | {READS_ROWS: rows}  # RLlib's checkpoints store it
     return bool(module.model_config.get(READS_ROWS, True))
 

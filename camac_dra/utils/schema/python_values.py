@@ -84,13 +84,22 @@ def add_constructors(loader: type[yaml.SafeLoader]) -> None:
     for tag in _COLLECTIONS:
         loader.add_constructor(tag, _construct_collection)
     loader.add_constructor("!ordered", lambda self, node: OrderedDict(self.construct_mapping(node, True)))
-    loader.add_constructor("!path", lambda self, node: Path(self.construct_scalar(node)))
-    loader.add_constructor("!array", lambda self, node: _array(**self.construct_mapping(node, True)))
+    loader.add_constructor("!path", _construct_path)
+    loader.add_constructor("!array", _construct_array)
     loader.add_constructor("!numpy", _construct_numpy_scalar)
 
 
 def _construct_collection(loader: yaml.SafeLoader, node: Any) -> Any:
     return _COLLECTIONS[node.tag](loader.construct_sequence(node, deep=True))
+
+
+def _construct_path(loader: yaml.SafeLoader, node: Any) -> Path:
+    return Path(loader.construct_scalar(node))
+
+
+def _construct_array(loader: yaml.SafeLoader, node: Any) -> np.ndarray:
+    fields: Any = loader.construct_mapping(node, deep=True)
+    return _array(**fields)
 
 
 def _construct_numpy_scalar(loader: yaml.SafeLoader, node: Any) -> Any:

@@ -47,7 +47,7 @@ class _Loader(yaml.SafeLoader):
         try:
             return super().construct_object(node, deep)
         except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
-            value_text = shown(node.value) if isinstance(node, yaml.ScalarNode) else f"this {node.id}"
+            value_text = shown(node.value) if isinstance(node, yaml.ScalarNode) else "this collection"
             kind = node.tag.replace("tag:yaml.org,2002:", "!!")
             reason = (
                 str(error)
