@@ -63,7 +63,7 @@ class VectorMultiAgentEnvironment(Protocol):
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
-        """The action space of one agent: Discrete, MultiDiscrete or Box."""
+        """The action space of one agent: Discrete, MultiDiscrete, Box or `MixedSpace`."""
         ...
 
     def reset(self, seed: int | None = None) -> np.ndarray:
@@ -78,7 +78,7 @@ class VectorMultiAgentEnvironment(Protocol):
     def step(self, actions: np.ndarray) -> StepResult:
         """Advance all environments by one step; actions of absent agents are ignored.
 
-        ``actions`` is (B, N) int for Discrete, (B, N, D) int for MultiDiscrete and (B, N, D) float for Box.
+        ``actions`` is (B, N) int for Discrete, (B, N, D) int for MultiDiscrete and (B, N, D) float otherwise.
         """
         ...
 

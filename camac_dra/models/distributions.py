@@ -17,7 +17,9 @@ import torch
 from gymnasium import spaces
 from torch.nn import functional
 
-from camac_dra.environment.foreign.spaces import component_masks
+from camac_dra.environment.foreign.action_parts import MixedSpace, choices
+from camac_dra.environment.foreign.actions import float_bounds, unit_scaling
+from camac_dra.environment.foreign.masks import component_masks
 from camac_dra.utils.errors import ActionError, CapabilityError, ConfigurationError
 
 MASKED_LOGIT = -1e9  # logit of categories that do not exist; finite, so that 0 * log(0) stays 0
@@ -237,18 +239,21 @@ class SquashedGaussianDistribution(ActionDistribution):
 
 
 class GaussianHead(ActionHead):
-    """Head for bounded ``Box`` spaces, with a state-independent standard deviation per component.
+    """Head for ``Box`` spaces, with a state-independent standard deviation per component.
 
     Actions are clipped to the bounds only when they are passed to the environment. The stored actions stay
     unclipped, so that they still match their log-probabilities.
     """
 
+    # The normalised actions that stand for the upper bounds: (D,), if a component is unbounded.
+    _limits: float | torch.Tensor = 1.0
+
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         self.num_outputs = self.num_deviations = int(low.size)
         self.action_shape = (int(low.size),)
-        # In float64, since the sum of the bounds may overflow the original dtype.
-        center = np.add(high, low, dtype=np.float64) / 2.0
-        half_range = np.subtract(high, low, dtype=np.float64) / 2.0
+        center, half_range = unit_scaling(low, high)
+        if not (bounded := np.isfinite(low) & np.isfinite(high)).all():
+            self._limits = torch.where(torch.from_numpy(bounded), 1.0, torch.inf)
         self._low, self._high, self._center, self._half_range = (  # each (D,)
             torch.from_numpy(values.astype(np.float32)) for values in (low, high, center, half_range)
         )
@@ -258,9 +263,71 @@ class GaussianHead(ActionHead):
         return GaussianDistribution(inputs)
 
     def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
-        """Map [-1, 1] to the bounds of the space. Values at or beyond -1 and 1 map exactly to the bounds."""
+        """Apply `unit_scaling`, and clip. Where -1 and 1 stand for the bounds, they map exactly to them."""
         scaled = (actions * self._half_range + self._center).clamp(self._low, self._high)
-        return torch.where(actions <= -1.0, self._low, torch.where(actions >= 1.0, self._high, scaled))
+        scaled = torch.where(actions >= self._limits, self._high, scaled)
+        return torch.where(actions <= -self._limits, self._low, scaled)
+
+
+class MixedDistribution(ActionDistribution):
+    """The product of categorical distributions and Gaussians. Actions are float32, with the choices first."""
+
+    def __init__(self, discrete: CategoricalDistribution, continuous: ActionDistribution) -> None:
+        self.discrete = discrete
+        self.continuous = continuous
+
+    def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
+        """Sample both parts independently."""
+        picks, picks_log_prob = self.discrete.sample(generator)
+        amounts, amounts_log_prob = self.continuous.sample(generator)
+        return torch.cat([picks.float(), amounts], 1), picks_log_prob + amounts_log_prob
+
+    def mode(self) -> torch.Tensor:
+        """Return the most likely choices, and the means."""
+        return torch.cat([self.discrete.mode().float(), self.continuous.mode()], 1)
+
+    def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
+        """Return the sum of the choices' log-probability and the amounts' log-density."""
+        picks, amounts = actions.tensor_split([len(self.discrete.head.sizes)], 1)
+        return self.discrete.log_prob(picks.long()) + self.continuous.log_prob(amounts)
+
+    def entropy(self) -> torch.Tensor:
+        """Return the sum of both parts' entropies."""
+        return self.discrete.entropy() + self.continuous.entropy()
+
+
+class MixedHead(ActionHead):
+    """Head for a `MixedSpace`. Its inputs are those of ``discrete``, then those of ``continuous``."""
+
+    def __init__(self, space: MixedSpace) -> None:
+        self.discrete = CategoricalHead(choices(space), scalar=False)
+        self.continuous = GaussianHead(space.continuous.low, space.continuous.high)
+        self.num_outputs = self.discrete.num_outputs + self.continuous.num_outputs
+        self.num_deviations = self.continuous.num_deviations
+        self.action_shape = space.low.shape
+
+    def distribution(self, inputs: torch.Tensor) -> MixedDistribution:
+        """Return the distributions that ``inputs`` (O, rows) describe."""
+        count = self.discrete.num_outputs
+        return MixedDistribution(
+            self.discrete.distribution(inputs[:count]), self.continuous.distribution(inputs[count:])
+        )
+
+    def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> MixedDistribution:
+        """Return the distributions in which ``masks`` (D * W, rows) restrict the discrete components."""
+        count = self.discrete.num_outputs
+        return self.distribution(
+            torch.cat([inputs[:count].masked_fill(~masks, MASKED_LOGIT), inputs[count:]])
+        )
+
+    def mask_of(self, env_mask: Any) -> np.ndarray:
+        """Convert a mask of the discrete components to a flat boolean array (D * W,)."""
+        return self.discrete.mask_of(env_mask)
+
+    def to_bounds(self, actions: torch.Tensor) -> torch.Tensor:
+        """Clip the continuous components, and leave the choices as they are."""
+        count = len(self.discrete.sizes)
+        return torch.cat([actions[..., :count], self.continuous.to_bounds(actions[..., count:])], -1)
 
 
 class BidHead(GaussianHead):
@@ -376,8 +443,8 @@ class DeterministicBoxHead(GaussianHead):
 def make_action_head(space: spaces.Space) -> ActionHead:
     """Return the head for an action space.
 
-    The supported spaces are zero-based Discrete and MultiDiscrete, a bounded one-dimensional Box, and the
-    two-dimensional Box used for bids. Any other space raises ``ConfigurationError``.
+    The supported spaces are zero-based Discrete and MultiDiscrete, a one-dimensional Box, a `MixedSpace`,
+    and the two-dimensional Box used for bids. Any other space raises ``ConfigurationError``.
     """
     if isinstance(space, spaces.Box) and len(space.shape) == 2:
         return DeterministicHead(space.shape)
@@ -385,23 +452,36 @@ def make_action_head(space: spaces.Space) -> ActionHead:
         return CategoricalHead([int(space.n)], scalar=True)
     if isinstance(space, spaces.MultiDiscrete) and space.nvec.ndim == 1 and not np.any(space.start):
         return CategoricalHead([int(n) for n in space.nvec], scalar=False)
-    if isinstance(space, spaces.Box) and len(space.shape) == 1 and space.is_bounded():
-        return GaussianHead(space.low, space.high)
+    if isinstance(space, spaces.Box) and len(space.shape) == 1:
+        return GaussianHead(*float_bounds(space))
+    if isinstance(space, MixedSpace):
+        return MixedHead(space)
     raise ConfigurationError(
-        "action space must be Discrete or MultiDiscrete starting at 0, or a one-dimensional Box with "
-        f"finite bounds, got {space}"
+        f"action space must be Discrete or MultiDiscrete starting at 0, or a one-dimensional Box, got {space}"
     )
 
 
 def deterministic_head(space: spaces.Space) -> ActionHead:
-    """Return the head for a deterministic policy. Raises the same errors as `make_action_head`."""
+    """Return the head for a deterministic policy, or raise ``CapabilityError`` if only PPO has one."""
     head = make_action_head(space)
     if isinstance(head, CategoricalHead):
         return DeterministicLevelHead(head.sizes, scalar=head.scalar)
-    if isinstance(head, GaussianHead):
-        assert isinstance(space, spaces.Box)
-        return DeterministicBoxHead(space.low, space.high)
-    return head
+    if isinstance(head, DeterministicHead):
+        return head
+    _check_bounded("evolution", space)
+    assert isinstance(space, spaces.Box)
+    return DeterministicBoxHead(space.low, space.high)
+
+
+def _check_bounded(algorithm: str, space: spaces.Space) -> None:
+    """Raise ``CapabilityError`` for continuous components that tanh cannot cover."""
+    if isinstance(space, MixedSpace):
+        reason = "actions with both discrete and continuous parts"
+    elif isinstance(space, spaces.Box) and not space.is_bounded():
+        reason = "unbounded actions, or the shares of a Simplex"
+    else:
+        return
+    raise CapabilityError(f"model.type: {algorithm!r} cannot learn {reason}. Use actor_critic (PPO)")
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
@@ -416,8 +496,9 @@ def bid_head(space: spaces.Space) -> ActionHead:
 
 
 def squashed_head(space: spaces.Space) -> SquashedGaussianHead:
-    """Return the SAC head for an action space, or raise ``CapabilityError`` if it is not continuous."""
-    if isinstance(space, spaces.Box) and len(space.shape) == 1 and space.is_bounded():
+    """Return the SAC head for an action space, or raise ``CapabilityError`` unless it is a bounded Box."""
+    _check_bounded("sac", space)
+    if isinstance(space, spaces.Box) and len(space.shape) == 1:
         return SquashedGaussianHead(space.low, space.high)
     raise CapabilityError(
         "model.type: 'sac' needs continuous actions (environment.action_type: continuous), got "

@@ -8,15 +8,17 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.action_parts import MixedSpace, Simplex, is_simplex
 from camac_dra.environment.foreign.values import ordered_characters
 from camac_dra.utils.errors import ConfigurationError
 
 Description = dict[str, Any]
-KINDS = ("discrete", "multi_discrete", "continuous", "array", "dict", "tuple", "text", "one_of")
+_LEAF_KINDS = ("discrete", "multi_discrete", "multi_binary", "continuous", "simplex", "array", "text")
+KINDS = (*_LEAF_KINDS, "mixed", "dict", "tuple", "one_of")
 
 
 def describe_space(space: spaces.Space[Any]) -> Description:
-    """Return a Discrete, MultiDiscrete or Box space as plain data, which `space_of` reads."""
+    """Return an action space as plain data, which `space_of` reads. A missing bound is None."""
     if isinstance(space, spaces.Discrete):
         return {"kind": "discrete", "size": int(space.n), **_describe_start(space)}
     if isinstance(space, spaces.MultiDiscrete):
@@ -28,9 +30,23 @@ def describe_space(space: spaces.Space[Any]) -> Description:
             **_describe_dtype(space, np.int64),
         }
     if isinstance(space, spaces.Box):
-        bounds = {"low": space.low.tolist(), "high": space.high.tolist()}
+        low = np.where(space.bounded_below, space.low, None)  # type: ignore[call-overload]
+        high = np.where(space.bounded_above, space.high, None)  # type: ignore[call-overload]
+        bounds = {"low": low.tolist(), "high": high.tolist()}
         return {"kind": "continuous", **bounds, **_describe_dtype(space, np.float32)}
-    raise ConfigurationError(f"action_space must be a Discrete, MultiDiscrete or Box space, got {space}")
+    if isinstance(space, spaces.MultiBinary):
+        return {"kind": "multi_binary", "shape": list(space.shape)}
+    if is_simplex(space):
+        return {"kind": "simplex", "shape": list(space.shape or ()), **_describe_dtype(space, np.float32)}
+    if isinstance(space, spaces.Tuple):
+        kind = "mixed" if isinstance(space, MixedSpace) else "tuple"
+        return {"kind": kind, "parts": list(map(describe_space, space.spaces))}
+    if isinstance(space, spaces.Dict) and all(type(key) in (str, int) for key in space):
+        return {"kind": "dict", "keys": list(space), "parts": list(map(describe_space, space.values()))}
+    raise ConfigurationError(
+        "action_space must be a Discrete, MultiDiscrete, MultiBinary, Box or Simplex space, a Tuple of them, "
+        f"or a Dict whose keys are strings or integers, got {space}"
+    )
 
 
 def describe_observation_space(space: spaces.Space[Any]) -> Description:
@@ -81,14 +97,25 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
         case "multi_discrete":
             dtype = description.get("dtype", "int64")
             return spaces.MultiDiscrete(description["sizes"], dtype, start=description.get("start"))
+        case "multi_binary":
+            return spaces.MultiBinary(description["shape"])
         case "continuous":
             dtype = description.get("dtype", "float32")
-            low, high = (np.array(description[name], dtype) for name in ("low", "high"))
-            return spaces.Box(low, high, dtype=dtype)
+            low = _bounds(description["low"], -np.inf, dtype)
+            return spaces.Box(low, _bounds(description["high"], np.inf, dtype), dtype=dtype)
+        case "simplex":
+            return Simplex(description["shape"], description.get("dtype", "float32"))
         case "array":
             return _unbounded_box(tuple(description["shape"]), np.dtype(description.get("dtype", "float32")))
         case "text":
             return spaces.Text(description["length"], min_length=0, charset=description["characters"])
+    return _build_container(description)
+
+
+def _build_container(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
+    match description["kind"]:
+        case "mixed":
+            return MixedSpace(*map(space_of, description["parts"]))  # type: ignore[arg-type]
         case "tuple":
             return spaces.Tuple(map(space_of, description["parts"]))
         case "one_of":
@@ -97,6 +124,14 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
             parts = map(space_of, description["parts"])
             return spaces.Dict(list(zip(description["keys"], parts, strict=True)))
     return None
+
+
+def _bounds(values: Any, infinity: float, dtype: str) -> np.ndarray:
+    """Return the lower or upper bounds of a Box, with ``infinity`` for those that are missing."""
+    missing = np.equal(values, None)  # type: ignore[call-overload]
+    if not missing.any():
+        return np.array(values, dtype)
+    return np.where(missing, infinity, values).astype(np.result_type(dtype, np.float16))
 
 
 def _unbounded_box(shape: tuple[int, ...], dtype: Any) -> spaces.Box:

@@ -16,17 +16,20 @@ from typing import Any
 
 import numpy as np
 import torch
+from gymnasium import spaces
 from ray.rllib.connectors import env_to_module, module_to_env
 from ray.rllib.connectors.common.flatten_observations import FlattenObservations
 from ray.rllib.utils.filter import RunningStat
 from ray.rllib.utils.numpy import SMALL_NUMBER
 from torch import nn
 
+from camac_dra.environment.foreign.action_parts import CONTAINERS, leaves
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import GaussianHead, SquashedGaussianHead
 from camac_dra.models.layers import MLP
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import connector_pipelines
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError
 
 Weights = dict[str, torch.Tensor]
@@ -92,7 +95,29 @@ def inspect_connectors(runner: Any) -> Connectors:
     (actions,) = (
         connector for connector in outputs if isinstance(connector, module_to_env.NormalizeAndClipActions)
     )
+    _check_action_scaling(runner.module, actions)
     return Connectors(_filter_to_scalers(filters[0]) if filters else {}, actions.normalize_actions)
+
+
+def _check_action_scaling(modules: Any, connector: module_to_env.NormalizeAndClipActions) -> None:
+    """Refuse continuous actions that a checkpoint would scale differently, and warn if it clips them."""
+    for space in (module.action_space for module in modules.values()):
+        for box in (leaf for leaf in leaves(space) if isinstance(leaf, spaces.Box)):
+            if box.is_bounded() and isinstance(space, CONTAINERS) and not connector.normalize_actions:
+                raise CapabilityError(
+                    "normalize_actions: must be True to save a checkpoint with Dict or Tuple actions. Train "
+                    f"with this setting enabled, or {USE_RLLIB}"
+                )
+            has_bound = box.bounded_below.any() or box.bounded_above.any()
+            if (
+                has_bound
+                and not box.is_bounded()
+                and (connector.normalize_actions or not connector.clip_actions)
+            ):
+                warn_once(
+                    f"action_space: RLlib did not clip the actions to {box}, but the checkpoint will. "
+                    "PPOArrays clips them in training too"
+                )
 
 
 def _flatten_pipeline(pipeline: Any) -> list[Any]:
@@ -199,7 +224,7 @@ def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weigh
     Raises:
         CapabilityError: the actor does not end in the built-in linear output layer.
     """
-    if not isinstance(actor.head, GaussianHead):  # RLlib normalizes continuous actions only
+    if not isinstance(actor.head, GaussianHead) or not space.is_bounded():  # RLlib normalizes no others
         return weights
     if isinstance(actor.head, SquashedGaussianHead) or type(actor.output) is not nn.Linear:
         raise CapabilityError(

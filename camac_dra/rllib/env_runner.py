@@ -34,9 +34,10 @@ from ray.rllib.utils.metrics import (
 )
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
+from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.environment.vector_environment import shuffle_instances
+from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
 from camac_dra.rllib.critics import has_centralized_critic
 from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
@@ -53,6 +54,7 @@ from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
 from camac_dra.rllib.third_party import factory_of, is_vectorized
 from camac_dra.training.algorithms.learner import moved_steps
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -152,8 +154,14 @@ class ArrayEnvRunner(ReportingEnvRunner):
         self._env_seed = int(seed)
         with in_worker(self.worker_index or 0, runners):
             core = self._make_core(dict(settings), self._env_seed)
-        if self.worker_index and not self.config.in_evaluation:
+        if self.worker_index and (runners > 1 or not self.config.in_evaluation):
             shuffle_instances(core)
+        dynamics = core.config.dynamics if isinstance(core, VectorEnvironment) else None
+        if self.config.in_evaluation and dynamics is not None and dynamics != dynamics.held_out():
+            warn_once(
+                "environment: the evaluation runners play the training data. For the held-out data, let your "
+                "vectorized method call RLlibEnvironment.vectorized"
+            )
         self.env = ArrayEnv(core, is_vectorized(self.config.env))
         self._credit = RewardCredit.of(core, self.config.gamma)
         set_needs_reset(self, True)
@@ -291,10 +299,12 @@ class ArrayEnvRunner(ReportingEnvRunner):
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
         """Convert the policy's actions (B, N, ...) to the range that the environment accepts.
 
-        Continuous actions are rescaled from [-1, 1] if RLlib's ``normalize_actions`` is set. Otherwise,
-        actions are clipped if ``clip_actions`` is set.
+        Continuous actions are rescaled from [-1, 1] if RLlib's ``normalize_actions`` is set and their Box has
+        all its bounds. They are clipped if that or ``clip_actions`` is set.
         """
         space = self.env.core.single_action_space
+        if isinstance(space, MixedSpace) or (isinstance(space, spaces.Box) and not space.is_bounded()):
+            return actions.clip(space.low, space.high)
         if self.config.normalize_actions and isinstance(space, spaces.Box):
             # In float64, since RLlib's formula overflows for wide bounds.
             return unsquash_action(actions.astype(np.float64), space).astype(actions.dtype)
@@ -338,7 +348,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
             outputs = self.module.forward_inference(batch)
         space = self.env.core.single_action_space
         size = len(flat[Columns.OBS])
-        dtype = np.float32 if isinstance(space, spaces.Box) else np.int64
+        dtype = np.float32 if isinstance(space, spaces.Box | MixedSpace) else np.int64
         columns: dict[str, np.ndarray] = {Columns.ACTIONS: np.zeros((size, *(space.shape or ())), dtype)}
         for name, rows in self._running.rows.items():
             for key, values in _with_actions(self.module[name], outputs[name], explore).items():
@@ -413,7 +423,10 @@ def _with_actions(module: Any, outputs: dict[str, Any], explore: bool) -> dict[s
     kind = module.get_exploration_action_dist_cls() if explore else module.get_inference_action_dist_cls()
     distribution = kind.from_logits(outputs[Columns.ACTION_DIST_INPUTS])
     actions = (distribution if explore else distribution.to_deterministic()).sample()
-    return {Columns.ACTIONS: actions, Columns.ACTION_LOGP: distribution.logp(actions)} | outputs
+    log_probs = distribution.logp(actions)
+    if isinstance(actions, tuple):  # the two parts of a `MixedSpace`
+        actions = torch.cat([part.float() for part in actions], 1)
+    return {Columns.ACTIONS: actions, Columns.ACTION_LOGP: log_probs} | outputs
 
 
 def _stack(steps: list[dict[str, np.ndarray]]) -> dict[str, np.ndarray]:

@@ -19,7 +19,6 @@ from ray.rllib.algorithms.sac.torch.default_sac_torch_rl_module import DefaultSA
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.distribution.torch.torch_distribution import (
     TorchCategorical,
-    TorchMultiCategorical,
     TorchSquashedGaussian,
 )
 from ray.rllib.core.learner.utils import make_target_network
@@ -38,11 +37,12 @@ from torch import nn
 
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
-from camac_dra.models.distributions import MASKED_LOGIT, CategoricalHead
+from camac_dra.models.distributions import CategoricalHead
 from camac_dra.models.factory import make_critic
 from camac_dra.models.layers import linear
 from camac_dra.models.value_networks import ValueNetwork
-from camac_dra.rllib.distributions import Auction, Categorical
+from camac_dra.rllib.action_inputs import ActionInputs
+from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, without_mask
 from camac_dra.rllib.module_parts import (
     CONVOLUTION,
@@ -50,15 +50,17 @@ from camac_dra.rllib.module_parts import (
     FULLY_CONNECTED_TYPES,
     NETWORK,
     NUM_AGENTS,
+    READS_ROWS,
     build_actor,
     find_picture,
     masks_in,
+    network_config,
     observations_in,
     team_of,
 )
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import centralized_input
-from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
+from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.schema import Config
@@ -119,7 +121,7 @@ def network_spec(
     except ConfigurationError as error:  # RLlib's own checkpoints can still store it
         warn_once(f"save_policies will not be able to save this network: {error}")
     settings = {NETWORK: model, CRITIC: critic, CONVOLUTION: convolution, "max_seq_len": max_seq_len}
-    return NetworkSpec(model_config=settings)
+    return NetworkSpec(model_config=settings | {READS_ROWS: None})
 
 
 def _to_portable_type(kind: Any) -> Any:
@@ -162,13 +164,6 @@ def _ignored_model_settings(model_config: Any) -> str | None:
         f"model_config: a network from network_spec ignores {', '.join(names)}. Pass its settings to "
         "network_spec instead, as in network_spec(hidden_sizes=[64])"
     )
-
-
-def network_config(model: dict[str, Any]) -> Config:
-    """Return the `Config` used to build networks from these ``model`` settings."""
-    config = build_config({"model": model, "training": {"normalize_observations": False}})
-    # Validation turns a `ScriptPath` into a plain string.
-    return config.with_value("model.type", model.get("type", config.model.type))
 
 
 class NetworkSpec(RLModuleSpec):
@@ -246,12 +241,8 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         self.picture = find_picture(self, config)
         self.actor = build_actor(self, config, self.picture)
         self.critic = make_critic(config, team_of(self, self.picture), 1)
-        head = self.actor.head
-        if isinstance(self.action_space, spaces.Discrete):
-            self.action_dist_cls = Categorical
-        elif isinstance(self.action_space, spaces.MultiDiscrete):
-            assert isinstance(head, CategoricalHead)
-            self.action_dist_cls = TorchMultiCategorical.get_partial_dist_cls(input_lens=head.sizes)
+        self._action_inputs = ActionInputs(self.action_space)
+        self.action_dist_cls = self._action_inputs.distribution
 
     def get_initial_state(self) -> dict[str, torch.Tensor]:
         """Return a zero hidden state, or an empty dict if the network is not recurrent."""
@@ -300,12 +291,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     ) -> torch.Tensor:
         """Return the action distribution's inputs: (rows, O), or (rows, T, O) for a recurrent network."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
-        inputs = actor.from_features(features).t()
-        masks = masks_in(batch)
-        if masks is not None:
-            inputs = inputs.masked_fill(~masks.reshape(inputs.shape), MASKED_LOGIT)
-        if isinstance(actor.head, CategoricalHead) and actor.head.padded:
-            inputs = inputs[:, ~actor.head.impossible.flatten().to(inputs.device)]
+        inputs = self._action_inputs(actor.from_features(features).t(), masks_in(batch))
         return inputs.unflatten(0, embeddings.shape[:2]) if actor.memory_size else inputs
 
     def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:

@@ -12,6 +12,7 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from ray.rllib.utils import force_list
 
+from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
@@ -84,11 +85,16 @@ def _uncalled_callbacks(config: AlgorithmConfig, name: str, base_name: str) -> I
 def check_actions(config: AlgorithmConfig, core: Any) -> None:
     """Raise `CapabilityError` if a user's environment would get other continuous actions than from RLlib."""
     space = core.single_action_space
-    if is_vectorized(config.env) or config.normalize_actions or not isinstance(space, spaces.Box):
+    if (
+        is_vectorized(config.env)
+        or config.normalize_actions
+        or not isinstance(space, spaces.Box | MixedSpace)
+    ):
         return
-    if any(own != space for own in core.spaces.own_actions):
+    if core.spaces.composite or any(own != space for own in core.spaces.own_actions):
         raise CapabilityError(
-            "normalize_actions: must be True with arrays if the agents' action spaces differ"
+            "normalize_actions: must be True with arrays if the agents' action spaces differ, or have "
+            "several parts or a Simplex"
         )
     if not config.clip_actions and (space.bounded_below.any() or space.bounded_above.any()):
         raise CapabilityError(
@@ -110,8 +116,8 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
         raise CapabilityError(
             f"rl_module_spec: {type(module).__name__} would get flattened observations or renumbered "
             "actions. With arrays, your own module needs the same Box of observations and the same action "
-            "space, counted from 0, for all agents. Use network_spec, or a standard configuration such as "
-            "PPOConfig"
+            "space without Dicts or Tuples, counted from 0, for all agents. Use network_spec, or a standard "
+            "configuration such as PPOConfig"
         )
     observations, actions = module.observation_space, module.action_space
     if isinstance(observations, spaces.Dict) and type(module) in MODULES.values():
@@ -131,7 +137,11 @@ def _fits_any_space(module: Any) -> bool:
 
 
 def _keeps_spaces(common: CommonSpaces) -> bool:
-    return common.keeps_observations and all(own == common.action for own in common.own_actions)
+    return (
+        common.keeps_observations
+        and not common.composite
+        and all(own == common.action for own in common.own_actions)
+    )
 
 
 def _space_error(setting: str, policy: str, space: Any, common: Any) -> CapabilityError:

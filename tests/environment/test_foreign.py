@@ -380,14 +380,6 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
         def observation_space(self, agent: str) -> spaces.Space:
             return spaces.Tuple([self._view, spaces.Sequence(self._view)])
 
-    class Mixed(Walk):
-        def action_space(self, agent: str) -> spaces.Space:
-            return spaces.Box(0, 1, (2,)) if agent == "green" else spaces.Discrete(3)
-
-    class Unbounded(Walk):
-        def action_space(self, agent: str) -> spaces.Space:
-            return spaces.Box(-np.inf, 1, (2 if agent == "green" else 1,))
-
     class NoAgents(Walk):
         def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
             super().reset(seed)
@@ -402,9 +394,7 @@ def test_unsupported_environments_are_rejected_with_a_reason() -> None:
     for factory, message in [
         (Masked, r"of 'red' has shapes \[\(4,\)\], .* the action space Discrete.* one entry per action"),
         (VariableLength, r"observation space of 'red' must have a fixed size, got Tuple"),
-        (Mixed, r"same type, got Discrete\(3\) for 'red' and Box\(.*\) for 'green'"),
-        (Unbounded, "of 'red' is unbounded: Box.* all bounds are finite"),
-        (lambda: Walk(spaces.Text(3)), "'red' must be Discrete, MultiDiscrete or Box, got Text"),
+        (lambda: Walk(spaces.Text(3)), "'red' must be Discrete, .* or a Dict or Tuple of them, got Text"),
         (object, "object has no reset, step.* ParallelEnv .* lists all its agents in possible_agents"),
         (Nameless, "Nameless has no possible_agents"),
     ]:

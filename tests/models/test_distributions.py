@@ -89,7 +89,7 @@ def test_box_actions_are_scaled_to_the_bounds_and_clipped() -> None:
 
 
 @pytest.mark.parametrize(
-    "space", [spaces.Box(-np.inf, np.inf, (2,)), spaces.Discrete(3, start=1), spaces.MultiBinary(3)]
+    "space", [spaces.Box(0, 1, (2, 2, 2)), spaces.Discrete(3, start=1), spaces.MultiBinary(3)]
 )
 def test_unsupported_action_spaces_are_rejected(space: spaces.Space) -> None:
     with pytest.raises(ConfigurationError, match="action space must be Discrete or MultiDiscrete"):

@@ -14,6 +14,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
@@ -82,8 +83,8 @@ class ThirdPartyEnvironment(ABC):
     def action_masks(self) -> np.ndarray | None:
         """Masks of the valid actions in the next step; None for continuous actions.
 
-        The shape is (B, N, A) for A discrete actions. For MultiDiscrete actions it is (B, N, D * W), where
-        each of the D components is padded to W choices.
+        The shape is (B, N, A) for A discrete actions. Otherwise it is (B, N, D * W), where each of the D
+        discrete components is padded to W choices.
         """
 
     @property
@@ -151,19 +152,22 @@ class ThirdPartyEnvironment(ABC):
         low, high = action_bounds(space)
         present_mask = self._present.reshape(*self._present.shape, *[1] * (submitted.ndim - 2))
         numbers = np.where(present_mask, submitted, np.minimum(np.maximum(0, low), high))
-        if isinstance(space, spaces.Box):
+        is_real = isinstance(space, spaces.Box | MixedSpace)
+        if is_real:
             with np.errstate(over="ignore"):
                 rounded = numbers.astype(np.float32)  # the bounds are float32 too
             valid = np.isfinite(rounded) & (rounded >= low) & (rounded <= high)
         else:
             valid = (numbers >= low) & (numbers <= high) & (numbers == np.rint(numbers))  # NaN fails all
+        if isinstance(space, MixedSpace):
+            valid[..., : len(space.discrete)] &= (numbers == np.rint(numbers))[..., : len(space.discrete)]
         if not valid.all():
             where = np.argwhere(~valid)[0]
             raise ActionError(
                 f"the action of {self.agent_ids[where[1]]!r} in environment {where[0]} must be from "
                 f"{np.min(low)} to {np.max(high)}, got {submitted[tuple(where)]}"
             )
-        return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
+        return numbers if is_real else numbers.astype(space.dtype)
 
 
 def group_of(agent_id: str) -> str:

@@ -6,10 +6,10 @@ from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
 import gymnasium
-import numpy as np
 from gymnasium import spaces
 from gymnasium.wrappers import PassiveEnvChecker
 
+from camac_dra.environment.foreign.actions import default_action
 from camac_dra.environment.foreign.env_context import is_multi_agent_env
 from camac_dra.environment.foreign.info_metrics import MERGED_STEPS
 from camac_dra.environment.foreign.spaces import MASK
@@ -93,7 +93,7 @@ class TupleEnvironment(GymnasiumEnvironment):
     def step(self, actions: ByAgent) -> Step:
         """Advance by one step. An agent without an action, such as a finished one, gets a placeholder."""
         joint_action = tuple(
-            actions[agent] if agent in actions else _placeholder(space)
+            actions[agent] if agent in actions else default_action(space)
             for agent, space in self._action_spaces.items()
         )
         observations, rewards, terminated, truncated, info = self.env.step(joint_action)
@@ -162,7 +162,7 @@ class DictEnvironment(GymnasiumEnvironment):
     def step(self, actions: ByAgent) -> Any:
         """Advance until an agent must act or the episode ends. An agent may be done, and have returned."""
         if not self._follows_rllib:  # Gymnasium's Dict has no action that leaves an agent out
-            actions = {**{a: _placeholder(self._action_spaces[a]) for a in self._done}, **actions}
+            actions = {**{a: default_action(self._action_spaces[a]) for a in self._done}, **actions}
         rewards, self._early_rewards = self._early_rewards, {}
         total: Step = ({}, rewards, {}, {}, {})
         observations, _, terminations, truncations, infos = total
@@ -292,12 +292,6 @@ def _is_scalar(value: Any) -> bool:
 
 def _repeated(flags: Any, count: int) -> Any:
     return [flags] * count if _is_scalar(flags) else flags
-
-
-def _placeholder(space: Any) -> Any:
-    if isinstance(space, spaces.Box):
-        return np.clip(np.zeros(space.shape, space.dtype), space.low, space.high)
-    return copy_data(space.start)
 
 
 def _disable_single_agent_checks(env: Any) -> None:

@@ -6,7 +6,7 @@ Deep Reinforcement Learning", 2020.
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Sequence
 from typing import Any
 
 import numpy as np
@@ -14,7 +14,16 @@ from gymnasium import spaces
 from gymnasium.spaces.utils import flatdim
 
 from camac_dra.environment.finite import all_finite
-from camac_dra.environment.foreign.actions import common_box, to_space
+from camac_dra.environment.foreign.action_parts import (
+    DISCRETE_LEAVES,
+    MixedSpace,
+    choices,
+    flat_space,
+    is_simplex,
+    leaves,
+)
+from camac_dra.environment.foreign.actions import common_box, from_flat, to_space, unbatch
+from camac_dra.environment.foreign.masks import MASK, possible_actions
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.values import (
     check_bytes,
@@ -26,9 +35,7 @@ from camac_dra.environment.foreign.values import (
 from camac_dra.utils.errors import ConfigurationError
 
 Space = spaces.Space[Any]
-# The keys of a PettingZoo observation that includes an action mask.
-OBSERVATION = "observation"
-MASK = "action_mask"
+OBSERVATION = "observation"  # the key beside `MASK` in a PettingZoo observation
 
 
 class CommonSpaces:
@@ -52,6 +59,9 @@ class CommonSpaces:
     represent its bounds accurately. Every action is finally rounded and clipped to fit the dtype of the
     agent's own space.
 
+    Any other spaces, such as Dicts, Tuples or those of different types, are *composite*. The common space is
+    then their `flat_space`, and an agent's default mask allows only the choices that it has.
+
     Masks: discrete actions can be temporarily invalid. An environment reports the valid actions in an
     ``action_mask`` entry, either in an agent's infos or in a Dict observation. The mask is not included in
     the common observation. An agent without a mask can take any action of its own space.
@@ -59,9 +69,11 @@ class CommonSpaces:
     Attributes:
         names: the agents' names.
         observation: the common observation space, a Box: uint8 for a `Picture` of bytes, otherwise float32.
-        action: the common action space: zero-based Discrete or MultiDiscrete, or a flat float32 Box.
+        action: the common action space: zero-based Discrete or MultiDiscrete, a flat float32 Box, or a
+            `MixedSpace` of both.
+        composite: whether actions are converted by `from_flat`.
         masks: the default boolean action masks, or None for continuous actions. The shape is (N, A) for A
-            discrete actions, or (N, D * W) for D MultiDiscrete components that are each padded to W choices.
+            discrete actions, or (N, D * W) for D discrete components that are each padded to W choices.
         keeps_observations: whether an array with the common shape and dtype needs no conversion.
         own_observations: each agent's own observation space, with its mask if it has one.
         own_actions: each agent's own action space.
@@ -77,10 +89,11 @@ class CommonSpaces:
         """Derive the common spaces from the agents' own spaces, given in the order of ``names``.
 
         Raises:
-            ConfigurationError: a space is unsupported, action space types are mixed, or the action masks in
-                the observations do not match the actions.
+            ConfigurationError: a space is unsupported, or the action masks in the observations do not match
+                the actions.
         """
         self.masks = None
+        self.composite = False
         self._unit_scale = False
         self.names = list(names)
         self.own_observations = list(observations)
@@ -106,7 +119,7 @@ class CommonSpaces:
         possible = possible_actions(self.names[index], self.own_actions[index], observation, info)
         if possible is None:
             return self.masks[index]
-        mask = np.ones((self.masks.shape[1] // self._max_choices, self._max_choices), bool)  # (D, W)
+        mask = self.masks[index].reshape(-1, self._max_choices).copy()  # (D, W)
         for row, component in zip(mask, possible, strict=False):  # agents may differ in components
             row[: len(component)] = component
             row[len(component) :] = False
@@ -148,13 +161,15 @@ class CommonSpaces:
 
     def own_batch(self, index: int, actions: np.ndarray) -> list[Any]:
         """Return the result of `own_array` as a list of B actions; discrete ones are ints."""
-        converted = self.own_array(index, actions)
-        if isinstance(self.own_actions[index], spaces.Discrete):
-            return converted.tolist()
-        return [converted[row, ...] for row in range(len(converted))]  # keeps scalars as 0-d arrays
+        return unbatch(self.own_actions[index], self.own_array(index, actions))
 
     def own_array(self, index: int, actions: np.ndarray) -> np.ndarray:
-        """Convert a batch (B, ...) of one agent's actions from the common space to the agent's own space."""
+        """Convert a batch (B, ...) of one agent's actions from the common space to the agent's own space.
+
+        The actions of a Dict or Tuple are returned as B objects.
+        """
+        if self.composite:
+            return from_flat(self.own_actions[index], len(choices(self.action)), actions)
         return to_space(self.own_actions[index], self.action, actions, unit_scale=self._unit_scale)
 
     def to_own(self, actions: np.ndarray) -> list[Any]:
@@ -190,23 +205,24 @@ class CommonSpaces:
     # Actions
 
     def _set_actions(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
-        kinds = (spaces.Discrete, spaces.MultiDiscrete, spaces.Box)
         for name, space in zip(names, agent_spaces, strict=True):
-            if not isinstance(space, kinds):
-                raise ConfigurationError(
-                    f"the action space of {name!r} must be Discrete, MultiDiscrete or Box, got {space}"
-                )
-            if type(space) is not type(agent_spaces[0]):
-                raise ConfigurationError(
-                    f"all action spaces must be of the same type, got {agent_spaces[0]} for {names[0]!r} and "
-                    f"{space} for {name!r}. Wrap the environment to convert them to one type"
-                )
-        if isinstance(agent_spaces[0], spaces.Discrete):
+            _check_action_space(name, space)
+        if not is_plain(agent_spaces):
+            self._set_composite(agent_spaces)
+        elif isinstance(agent_spaces[0], spaces.Discrete):
             self._set_discrete(agent_spaces)
         elif isinstance(agent_spaces[0], spaces.MultiDiscrete):
             self._set_multi_discrete(agent_spaces)
         else:
-            self._set_continuous(names, agent_spaces)
+            self._set_continuous(agent_spaces)
+
+    def _set_composite(self, agent_spaces: list[Any]) -> None:
+        self.composite = True
+        self.action = flat_space(agent_spaces)
+        if common := choices(self.action):
+            self._max_choices = max(common)
+            counts = np.array([own + [1] * (len(common) - len(own)) for own in map(choices, agent_spaces)])
+            self.masks = (np.arange(self._max_choices) < counts[..., None]).reshape(len(counts), -1)
 
     def _set_discrete(self, agent_spaces: list[Any]) -> None:
         counts = [int(space.n) for space in agent_spaces]
@@ -224,19 +240,30 @@ class CommonSpaces:
         self.action = spaces.MultiDiscrete(np.max(counts, axis=0))
         self.masks = np.ones((len(agent_spaces), longest * self._max_choices), bool)
 
-    def _set_continuous(self, names: Sequence[Hashable], agent_spaces: list[Any]) -> None:
+    def _set_continuous(self, agent_spaces: list[Any]) -> None:
         if (shared := common_box(agent_spaces)) is not None:
             self.action = shared
             return
-        for name, space in zip(names, agent_spaces, strict=True):
-            if not space.is_bounded():
-                raise ConfigurationError(
-                    f"the action space of {name!r} is unbounded: {space}. Agents can have different Box "
-                    "action spaces only if all bounds are finite"
-                )
         longest = max(space.low.size for space in agent_spaces)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
         self._unit_scale = True
+
+
+def is_plain(agent_spaces: Sequence[Any]) -> bool:
+    """Return whether action spaces are all Discrete, all MultiDiscrete, or equal or bounded Boxes."""
+    if all(isinstance(space, spaces.Box) for space in agent_spaces):
+        return all(space.is_bounded() for space in agent_spaces) or common_box(agent_spaces) is not None
+    kinds = (spaces.Discrete, spaces.MultiDiscrete)
+    return any(all(isinstance(space, kind) for space in agent_spaces) for kind in kinds)
+
+
+def _check_action_space(name: Hashable, space: Space) -> None:
+    parts = leaves(space)
+    if not parts or not all(isinstance(p, (*DISCRETE_LEAVES, spaces.Box)) or is_simplex(p) for p in parts):
+        raise ConfigurationError(
+            f"the action space of {name!r} must be Discrete, MultiDiscrete, MultiBinary, Box or Simplex, or "
+            f"a Dict or Tuple of them, got {space}"
+        )
 
 
 def action_bounds(space: spaces.Space[Any]) -> tuple[Any, Any]:
@@ -245,51 +272,8 @@ def action_bounds(space: spaces.Space[Any]) -> tuple[Any, Any]:
         return 0, int(space.n) - 1
     if isinstance(space, spaces.MultiDiscrete):
         return np.zeros_like(space.nvec), space.nvec - 1
-    assert isinstance(space, spaces.Box)
+    assert isinstance(space, spaces.Box | MixedSpace)
     return space.low, space.high
-
-
-def possible_actions(name: Hashable, space: Space, *sources: Any) -> list[np.ndarray] | None:
-    """Return boolean masks of an agent's valid actions, or None if the environment supplied no mask.
-
-    The result has one mask for a Discrete space, and one per component for a MultiDiscrete space. Each mask
-    has one entry per choice.
-
-    ``sources`` holds the agent's observation and its info. Either may be a mapping with an ``action_mask``
-    entry, in the format that Gymnasium's ``space.sample(mask)`` accepts. If both have one, an action is valid
-    only if both allow it.
-
-    If no choice is valid, all choices are allowed instead. Agents have such an all-false mask while they wait
-    for their turn.
-
-    Raises:
-        ConfigurationError: a mask does not fit the space.
-    """
-    masks_found = [
-        source[MASK] for source in sources if isinstance(source, Mapping) and source.get(MASK) is not None
-    ]
-    if not masks_found:
-        return None
-    sizes = [int(n) for n in np.ravel(getattr(space, "nvec", getattr(space, "n", ())))]
-    possible = [np.ones(size, bool) for size in sizes]
-    for mask in masks_found:
-        parts = component_masks(mask)
-        shapes = [part.shape for part in parts]
-        if not sizes or shapes != [(size,) for size in sizes]:
-            raise ConfigurationError(
-                f"the {MASK!r} of {name!r} has shapes {shapes}, which do not match the action space {space}. "
-                "For a Discrete space, use an array with one entry per action. For a MultiDiscrete space, "
-                "use a tuple with one such array per dimension"
-            )
-        possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
-    return [part if part.any() else ~part for part in possible]
-
-
-def component_masks(mask: Any) -> list[np.ndarray]:
-    """Flatten a possibly nested tuple of masks into one mask per action component."""
-    if np.iterable(mask) and isinstance(next(iter(mask), None), tuple | list | np.ndarray):
-        return [component for part in mask for component in component_masks(part)]
-    return [np.asarray(mask)]
 
 
 def _has_mask(space: Space) -> bool:

@@ -183,7 +183,8 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         truncated = running & ~terminated & (_to_array(truncations) | (self._steps == self._max_steps))
         done = terminated | truncated
         final_observations = self._observations[done] if done.any() else None
-        episodes = [self._episode_metrics(world) for world in np.flatnonzero(done).tolist()]
+        cut_off = truncated & ~_to_array(truncations)
+        episodes = [self._episode_metrics(world, cut_off[world]) for world in np.flatnonzero(done).tolist()]
         self._present[done] = False
         if self._autoreset and not self._present.any():
             self._begin_episodes(draw_seed(self._rng))
@@ -201,12 +202,13 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
             episodes=episodes,
         )
 
-    def _episode_metrics(self, world: int) -> dict[str, float]:
+    def _episode_metrics(self, world: int, is_cut_off: bool) -> dict[str, float]:
         reward = float(self._returns[world])
         return {
             "reward": reward,
             "return_per_agent": reward / len(self.agent_ids),
             "steps": float(self._steps),
+            "cut_off": float(is_cut_off),
             **self.info_metrics.finish(world),
         }
 

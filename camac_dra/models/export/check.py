@@ -9,11 +9,11 @@ import numpy as np
 import torch
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.action_parts import choices, leaf_values
 from camac_dra.environment.foreign.spaces import MASK, OBSERVATION
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.export.graph import (
-    ACTION,
     AGENT,
     NEIGHBOURS,
     NEXT_STATE,
@@ -21,7 +21,6 @@ from camac_dra.models.export.graph import (
     SCORES,
     STATE,
     PolicyGraph,
-    choices,
     parts_of,
 )
 from camac_dra.utils.errors import CapabilityError
@@ -53,7 +52,7 @@ def check_graph(policy: JointPolicy, graph: PolicyGraph, run: Callable[[Arrays],
             pairs.append((outputs, reference.outputs(graph, row, outputs[SCORES])))
     for name in reversed(graph.outputs):
         found, expected = (np.array([outputs[name] for outputs in side]) for side in zip(*pairs, strict=True))
-        tolerance = _ACTION_TOLERANCE if name == ACTION else _SCORE_TOLERANCE
+        tolerance = _ACTION_TOLERANCE if name in graph.action_outputs else _SCORE_TOLERANCE
         tolerance *= expected.dtype.kind == "f"
         found, expected = found.astype(np.float64), expected.astype(np.float64)
         largest = np.abs(expected[expected != MASKED_LOGIT]).max(initial=0.0)
@@ -78,7 +77,7 @@ class _Reference(JointPolicy):
         mask: Any = None
         if MASK in row and (row[MASK].any() or graph.is_masked or graph.action_space.shape == ()):
             parts = np.split(row[MASK], np.cumsum(choices(graph.action_space))[:-1])
-            mask = tuple(part if part.any() else ~part for part in parts)
+            mask = np.concatenate([part if part.any() else ~part for part in parts])
         if graph.is_masked:
             observation[MASK] = mask
         state = self.hidden_state(1)[0, agent]
@@ -87,7 +86,8 @@ class _Reference(JointPolicy):
         action = self.act(
             observation, graph.team.agent_ids[agent], mask, neighbours=_neighbours(graph, agent, row)
         )
-        return {ACTION: action, NEXT_STATE: state.numpy().copy(), SCORES: self._scores}
+        arrays = zip(graph.action_outputs, leaf_values(graph.action_space, action), strict=True)
+        return {**dict(arrays), NEXT_STATE: state.numpy().copy(), SCORES: self._scores}
 
     def choose(self, inputs: torch.Tensor, *arguments: Any, **options: Any) -> np.ndarray:
         self._scores = inputs[0, 0].numpy()

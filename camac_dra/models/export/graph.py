@@ -17,10 +17,11 @@ from gymnasium import spaces
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.environment.foreign.actions import common_box
+from camac_dra.environment.foreign.action_parts import CONTAINERS, choices, entries
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.spaces import MASK, OBSERVATION, without_mask
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.export.actions import OwnActions
 from camac_dra.models.spaces import space_of
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError
@@ -50,13 +51,15 @@ def _own_spaces(team: PolicyMapping, agent: int) -> tuple[Any, Any]:
 
 def parts_of(space: Any, name: str) -> Iterator[tuple[Any, str, Any]]:
     """Yield the key, the input name and the space of each entry of a Dict or Tuple."""
-    for key, part in space.items() if isinstance(space, spaces.Dict) else enumerate(space):
+    for key, part in entries(space):
         yield key, f"{name}.{key}", part
 
 
-def choices(space: Any) -> list[int]:
-    """Return the number of choices of each component of a discrete space; none for another space."""
-    return np.ravel(getattr(space, "nvec", getattr(space, "n", []))).tolist()
+def _leaf_names(space: Any, name: str) -> list[str]:
+    """Return the name of each array in a value of ``space``."""
+    if not isinstance(space, CONTAINERS):
+        return [name]
+    return [leaf for _, path, part in parts_of(space, name) for leaf in _leaf_names(part, path)]
 
 
 class PolicyGraph(nn.Module):
@@ -68,6 +71,7 @@ class PolicyGraph(nn.Module):
         is_masked: whether every observation comes with a mask. If not, an all-false mask stands for none.
         neighbour_space: of a neighbour's observation, which is flat and padded if the agents' spaces differ.
         inputs: the arguments of `forward`, by name.
+        action_outputs: the names of the arrays of an action, one for each of its space's `leaves`.
         outputs: the names of its results.
     """
 
@@ -96,9 +100,10 @@ class PolicyGraph(nn.Module):
             self.inputs[MASK] = Input((sum(choices(self.action_space)),), np.bool_)
         if self.actor.memory_size:
             self.inputs[STATE] = Input((self.actor.memory_size,), np.float32)
-        self.outputs = [ACTION, NEXT_STATE, SCORES] if STATE in self.inputs else [ACTION, SCORES]
+        self.action_outputs = _leaf_names(self.action_space, ACTION)
+        self.outputs = [*self.action_outputs, *[NEXT_STATE] * (STATE in self.inputs), SCORES]
         self._scale_down = None if team.picture is None else _ScaleDown(team.picture)
-        self._to_own: nn.Module = nn.Identity() if team.own_spaces is None else _OwnActions(team, agents[0])
+        self._to_own = None if team.own_spaces is None else OwnActions(team, agents[0])
 
     def forward(self, *tensors: torch.Tensor) -> tuple[torch.Tensor, ...]:
         """Map the `inputs` to the `outputs`, all with the batch as their first axis."""
@@ -113,7 +118,8 @@ class PolicyGraph(nn.Module):
             distribution = head.masked_distribution(scores, self._common_mask(inputs[MASK]).t())
         else:
             distribution = head.distribution(scores)
-        return self._to_own(head.to_bounds(distribution.mode())), *state, scores.t()
+        actions = head.to_bounds(distribution.mode())
+        return *([actions] if self._to_own is None else self._to_own(actions)), *state, scores.t()
 
     def _network_inputs(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
         """Return the networks' inputs, equal to those of `PolicyMapping.network_inputs`."""
@@ -144,7 +150,8 @@ class PolicyGraph(nn.Module):
         parts = [functional.pad(part.float(), (0, max(common) - part.shape[1])) for part in parts]
         rows = torch.cat(parts, 1)
         padded = functional.pad(rows, (0, len(common) * max(common) - rows.shape[1]), value=1.0) > 0.0
-        if isinstance(self.action_space, spaces.Discrete) or self.is_masked:
+        composite = self._to_own is not None and self._to_own.composite
+        if isinstance(self.action_space, spaces.Discrete) or self.is_masked or composite:
             return padded
         return padded | ~mask.any(1, keepdim=True)  # without a mask, even the padding can be chosen
 
@@ -213,34 +220,3 @@ class _ScaleDown(nn.Module):
             else:
                 pixels = (pixels @ weights).mT
         return (pixels if picture.channels_first else pixels.permute(0, 2, 3, 1)).flatten(1).float()
-
-
-class _OwnActions(nn.Module):
-    """Converts actions from the common space to one agent's, as `to_space` does."""
-
-    def __init__(self, team: PolicyMapping, agent: int) -> None:
-        super().__init__()
-        assert team.own_spaces is not None
-        everyone = [space_of(entry["action"]) for entry in team.own_spaces.descriptions]
-        self.space: Any = everyone[agent]
-        self.common: Any = team.action_space
-        self.unit_scale = not choices(self.space) and common_box(everyone) is None  # type: ignore[arg-type]
-        self.dtype = torch.from_numpy(np.zeros(0, self.space.dtype)).dtype
-
-    def forward(self, actions: torch.Tensor) -> torch.Tensor:
-        space = self.space
-        size = math.prod(space.shape)
-        actions = actions.reshape(actions.shape[0], -1)[:, :size]
-        if choices(space):
-            start = torch.tensor(np.ravel(space.start).tolist())
-            actions = actions * (actions < torch.tensor(choices(space))) + start
-        else:
-            precision = np.result_type(space.dtype, np.float32)
-            low, high = (torch.from_numpy(part.ravel().astype(precision)) for part in (space.low, space.high))
-            values = actions.to(low.dtype)
-            if self.unit_scale:
-                values = 2.0 * (low / 2.0 + (high / 2.0 - low / 2.0) * ((actions + 1.0) / 2.0).to(low.dtype))
-            values = (values if self.dtype.is_floating_point else values.round()).clamp(low, high)
-            values = torch.where(actions <= torch.from_numpy(self.common.low[:size]), low, values)
-            actions = torch.where(actions >= torch.from_numpy(self.common.high[:size]), high, values)
-        return actions.to(self.dtype).reshape(-1, *space.shape)
