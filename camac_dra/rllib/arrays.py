@@ -10,7 +10,7 @@ Axes: T steps, B environments, N agents, n agents of a module, D finished episod
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Self
 
 import numpy as np
 import torch
@@ -55,6 +55,12 @@ class _Arrays(AlgorithmConfig):
         self.env_runner_cls = ArrayEnvRunner
         self.add_default_connectors_to_learner_pipeline = False
         self.disable_env_checking = True  # the check expects a dict-based environment
+
+    def multi_agent(self, **settings: Any) -> Self:
+        """Set RLlib's options. A set of policies is sorted, so that a seed repeats in another process."""
+        if isinstance(settings.get("policies"), set):
+            settings["policies"] = sorted(settings["policies"])
+        return super().multi_agent(**settings)
 
     def build_learner_connector(self, *spaces: Any, **kwargs: Any) -> LearnerConnectorPipeline:
         """Return the pipeline that converts `ArrayEpisodes` into train batches."""

@@ -20,6 +20,7 @@ from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironme
 from camac_dra.environment.foreign.env_context import Placement, call_factory, in_worker, placed
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment import rllib_apis
 from tests.environment.other_apis import Keyed, make_keyed
@@ -231,6 +232,12 @@ def test_agent_that_returns_in_the_same_step_still_ends_its_trajectory():
     _, outcomes = credit.assign({}, Outcomes.of(results), results[-1].present)
     assert outcomes.rewards[outcomes.active].tolist() == [1, 5]
     assert outcomes.terminated[outcomes.active].tolist() == [True, True]
+
+
+def test_truncated_agent_that_loses_its_final_observation_is_named(caplog):
+    warn_once.cache_clear()
+    play(("a", {"a": 1}, GO_ON, {"a": True}), ("a", {}, {"a": False}, {}), ("", {"a": 5}, END, {}), first="a")
+    assert "'a' was truncated and returned before another agent acted" in caplog.text
 
 
 def test_termination_outlasts_steps_without_actors():

@@ -232,6 +232,12 @@ class CheckedEnvironment:
             departed = {*self._departed, *terminated, *truncated}
             self.returning = departed.intersection(staying)
             self._departed = departed.difference(staying)
+            for name in truncated & self.returning:
+                self._warn(
+                    "returned",
+                    f"{name!r} was truncated and returned before another agent acted, so it bootstraps from "
+                    "its new first observation. To avoid that, give the next one another id",
+                )
         if len(self.participants) < len(earned):
             self.participants.update(self.present, compress(self._index, earned))
         self.present = staying

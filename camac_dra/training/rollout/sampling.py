@@ -212,7 +212,7 @@ def _assign_rewards(
     if fragment.hidden_resets is not None:
         columns["memory"] = np.stack(memories)
         columns["starts"] = np.pad(fragment.hidden_resets, ((1, 0), (0, 0), (0, 0)))
-    decisions = {name: column for name, column in columns.items() if column is not None}
+    decisions: dict[str, Any] = {name: column for name, column in columns.items() if column is not None}
     paid = Outcomes(fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.truncated)
     decisions, outcomes = credit.assign(decisions, paid, fragment.present)
     if "memory" in decisions:
