@@ -56,12 +56,10 @@ EXAMPLES: dict[str, dict[str, Any] | None] = {  # the config, or None to leave i
     f"{CLASSES}.random_env.RandomMultiAgentEnv": PAIR,
     "ray.rllib.examples.envs.custom_env_render_method.MultiAgentCustomRenderedCorridorEnv": PAIR,
     "camac_dra.rllib.RLlibEnvironment": {"num_agents": 3, "max_episode_length": 5},
+    f"{CLASSES}.multi_agent.MultiAgentNestedSpaceRepeatAfterMeEnv": PAIR,
+    f"{CLASSES}.multi_agent.two_step_game.TwoStepGameWithGroupedAgents": None,
+    f"{CLASSES}.six_room_env.HierarchicalSixRoomEnv": None,
 }
-WITH_TUPLE_ACTIONS = [
-    f"{CLASSES}.multi_agent.MultiAgentNestedSpaceRepeatAfterMeEnv",
-    f"{CLASSES}.multi_agent.two_step_game.TwoStepGameWithGroupedAgents",
-    f"{CLASSES}.six_room_env.HierarchicalSixRoomEnv",
-]
 BRIEFLY = (
     "--environment.max_episode_length 6 --training.num_episodes 4 --training.total_envs 4 "
     "--training.fragment_length 6 --training.evaluation_episodes 2 --model.hidden_sizes [8]"
@@ -86,13 +84,6 @@ def rewards(folder: Path) -> list[float]:
 def test_example_trains(factory: str, trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
     assert train(tmp_path, factory, EXAMPLES[factory], f"{BRIEFLY} --training.trainer {trainer}") == 0
     assert np.isfinite(rewards(tmp_path)).all()
-
-
-@pytest.mark.parametrize("factory", WITH_TUPLE_ACTIONS, ids=lambda path: path.rpartition(".")[2])
-def test_example_with_tuple_actions_is_refused(factory: str, tmp_path: Path, capsys: Any) -> None:
-    assert train(tmp_path, factory, None, BRIEFLY) == 2
-    assert "must be Discrete, MultiDiscrete or Box, got Tuple(" in " ".join(capsys.readouterr().err.split())
-    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
