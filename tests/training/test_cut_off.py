@@ -70,6 +70,9 @@ def test_an_endless_environment_gets_one_line(
     [
         ("tests.training.gate.Gate", {"config": {"end": "terminated"}}, STEPS),
         ("tests.training.gate.Gate", {"config": {"end": "truncated"}}, STEPS),
+        pytest.param(
+            "vmas.make_env", {"scenario": "simple_spread", "max_steps": 3}, 3, marks=pytest.mark.slow
+        ),
     ],
 )
 def test_an_own_end_at_the_limit_is_no_cut(path: str, options: dict, length: int) -> None:

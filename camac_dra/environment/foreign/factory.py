@@ -145,17 +145,23 @@ class ForeignFactory:
                 text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}"
             ) from error
 
+    def make_for_check(self, *, isolated: bool = False) -> ThirdPartyEnvironment:
+        """Create one environment without autoreset, whose indices are free during training and evaluation."""
+        return self(1, 0, autoreset=False, pool=self.make_pool(isolated, placements=CHECKS))
+
     def make_pool(
-        self, isolated: bool, capacity: int = 0, *, placements: Sequence[Placement] = CHECKS, first: int = 0
+        self, isolated: bool, capacity: int = 0, *, placements: Sequence[Placement] = (), first: int = 0
     ) -> InstancePool:
         """Return a source of instances that keeps up to ``capacity`` of them for reuse.
 
         ``placements`` has an entry for each instance or, in isolation, for each episode; they repeat if there
-        are too few. ``first`` is the number of the first isolated episode.
+        are too few. Without them, all count as the main process's first. ``first`` is the number of the first
+        isolated episode.
         """
         factory = self
         if self.process_timeout is not None and self.path.startswith(SCRIPT):  # a child cannot import it
             factory = replace(self, path=ScriptPath.of(self.path, self._load()))
+        placements = placements or [Placement()]
         for_spaces = KEPT_FOR_SPACES if capacity else placements[first % len(placements)]
         create = partial(factory._make_instance, placements, for_spaces)
         recipe = Recipe(self.path, create, self.max_episode_length, isolated)

@@ -105,7 +105,7 @@ def third_party_sizes(problem: EnvironmentConfig) -> ProblemSizes:
 
     factory = ForeignFactory.of(problem)
     if factory.key not in _measured:
-        env = factory(1, 0, pool=factory.make_pool(isolated=False))
+        env = factory.make_for_check()
         process_bytes = env.process_bytes
         env.close()
         space = env.single_observation_space
