@@ -19,6 +19,8 @@ from camac_dra.training.evaluation.third_party.reuse import exclusive_episodes, 
 from camac_dra.training.evaluation.workers.own_workers import EvaluationWorker
 from camac_dra.training.evaluation.workers.spreading import current_queue, dispatch, spreading
 from camac_dra.training.experiment import Experiment
+from camac_dra.utils.config.validation import warn_once
+from tests.environment.rllib_apis import Matching
 from tests.training.gate import gate_config
 
 DAYS = 7
@@ -91,6 +93,19 @@ def test_long_evaluations_use_their_indices_again(tmp_path: Path) -> None:
     with reused_instances():
         run_policy(RandomPolicy(), factory, NUM_EPISODE_INDICES + 10, 1)
     assert all(int(name.partition("_")[2]) in RESERVED for name, *_ in opened(ports))
+
+
+class Listed(Matching):
+    def __init__(self, config: Any) -> None:
+        super().__init__(config)
+        self.day = ["monday", "tuesday"][config.vector_index]
+
+
+def test_simulator_that_looks_its_index_up_is_still_evaluated(caplog: pytest.LogCaptureFixture) -> None:
+    warn_once.cache_clear()
+    result = run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.Listed", {}, 4), 3, 0)
+    assert len(result.reward) == 3
+    assert caplog.text.count("so they all get 0") == 1
 
 
 def test_training_in_the_main_process_skips_the_reserved_indices() -> None:

@@ -37,6 +37,7 @@ from camac_dra.environment.foreign.placements import (
 )
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
@@ -170,8 +171,21 @@ class ForeignFactory:
     def _make_instance(
         self, placements: Sequence[Placement], for_spaces: Placement, index: int | None
     ) -> Any:
-        with placed(for_spaces if index is None else placements[index % len(placements)]):
-            return self.make()
+        placement = for_spaces if index is None else placements[index % len(placements)]
+        try:
+            with placed(placement):
+                return self.make()
+        except ConfigurationError as error:
+            is_reserved = placement.vector_index in RESERVED and self.takes_indices
+            if not (is_reserved and isinstance(error.__cause__, LookupError)):
+                raise
+        with placed(Placement()):  # as in earlier releases, for a simulator that looks its index up
+            env = self.make()
+        warn_once(
+            f"{SETTING}: {self.path} fails on the vector_index of instances outside training, which starts "
+            f"at {RESERVED.start}, so they all get 0. To give each its own, take a remainder of the index"
+        )
+        return env
 
     @property
     def takes_indices(self) -> bool:
@@ -213,12 +227,6 @@ class ForeignFactory:
             suspect = "the id, and " * isinstance(error, gymnasium.error.UnregisteredEnv)
             flat = is_multi_agent_class(factory) and self.options and CONFIG not in self.options
             hint = f". RLlib's settings belong under its key {CONFIG}" if flat else ""
-            if (
-                isinstance(error, LookupError)
-                and current_placement().vector_index in RESERVED
-                and self.takes_indices
-            ):
-                hint += f". Outside training, vector_index starts at {RESERVED.start}, so take a remainder"
             raise ConfigurationError(
                 f"{SETTING}: {self.path}({listed}) raised {type(error).__name__}: {str(error).rstrip('.?')}. "
                 f"Check {suspect}the arguments in environment.factory_options{hint}"
