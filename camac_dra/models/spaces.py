@@ -100,9 +100,7 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
         case "multi_binary":
             return spaces.MultiBinary(description["shape"])
         case "continuous":
-            dtype = description.get("dtype", "float32")
-            low = _bounds(description["low"], -np.inf, dtype)
-            return spaces.Box(low, _bounds(description["high"], np.inf, dtype), dtype=dtype)
+            return _build_box(description)
         case "simplex":
             return Simplex(description["shape"], description.get("dtype", "float32"))
         case "array":
@@ -126,12 +124,17 @@ def _build_container(description: Mapping[str, Any]) -> spaces.Space[Any] | None
     return None
 
 
-def _bounds(values: Any, infinity: float, dtype: str) -> np.ndarray:
-    """Return the lower or upper bounds of a Box, with ``infinity`` for those that are missing."""
-    missing = np.equal(values, None)  # type: ignore[call-overload]
-    if not missing.any():
-        return np.array(values, dtype)
-    return np.where(missing, infinity, values).astype(np.result_type(dtype, np.float16))
+def _build_box(description: Mapping[str, Any]) -> spaces.Box:
+    """Build a Box. Gymnasium overflows if an array of integer bounds holds infinity, so it gets none."""
+    dtype = np.dtype(description.get("dtype", "float32"))
+    low, high = (np.array(description[name], object) for name in ("low", "high"))
+    no_low, no_high = (np.equal(bound, None) for bound in (low, high))  # type: ignore[call-overload]
+    widest = _unbounded_box(low.shape, dtype)
+    low, high = np.where(no_low, widest.low, low), np.where(no_high, widest.high, high)
+    box = spaces.Box(low.astype(dtype), high.astype(dtype), dtype=dtype.type)
+    box.bounded_below &= ~no_low
+    box.bounded_above &= ~no_high
+    return box
 
 
 def _unbounded_box(shape: tuple[int, ...], dtype: Any) -> spaces.Box:

@@ -12,6 +12,7 @@ import numpy as np
 import torch
 from gymnasium import spaces
 from ray.rllib.core.distribution.torch.torch_distribution import (
+    TorchDeterministic,
     TorchDiagGaussian,
     TorchMultiCategorical,
     TorchMultiDistribution,
@@ -127,6 +128,28 @@ class ActionInputs(nn.Module):
         return forbidden
 
 
+class _Product(TorchMultiDistribution):
+    """RLlib's distribution of nested actions, whose mode has one log-probability for each row.
+
+    RLlib's own mode adds up arrays in the shapes of the parts, which do not broadcast.
+    """
+
+    def to_deterministic(self) -> Any:
+        return _Mode(super().to_deterministic().sample(), self)
+
+
+class _Mode(TorchDeterministic):
+    def __init__(self, actions: Any, source: _Product) -> None:
+        super().__init__(actions)
+        self._source = source
+
+    def sample(self, **kwargs: Any) -> Any:
+        return self.loc
+
+    def logp(self, value: Any, **kwargs: Any) -> Any:
+        return self._source.logp(value)
+
+
 def _by_sorted_keys(nested: Any) -> list[Any]:
     """Return the values in nested dicts and tuples in RLlib's order, which sorts the keys."""
     if isinstance(nested, dict):
@@ -144,7 +167,7 @@ def _distribution_class(space: Any, input_lens: list[int]) -> Any:
     if isinstance(space, spaces.Box):
         return TorchDiagGaussian
     classes = (_distribution_class(leaf, []) for leaf in leaves(space))
-    return TorchMultiDistribution.get_partial_dist_cls(
+    return _Product.get_partial_dist_cls(
         space=space,
         child_distribution_cls_struct=nest(space, classes),
         input_lens=nest(space, iter(input_lens)),

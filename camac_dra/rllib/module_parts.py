@@ -13,6 +13,7 @@ from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import has_network_class, make_actor
 from camac_dra.models.team import SHARED, PolicyMapping
+from camac_dra.rllib.action_inputs import network_action_space
 from camac_dra.rllib.episodes import MASK, without_mask
 from camac_dra.rllib.scaling import make_scaler
 from camac_dra.utils.config.config_loader import build_config
@@ -39,9 +40,8 @@ def team_of(module: TorchRLModule, picture: Picture | None) -> PolicyMapping:
         shape = (picture.size,)
     rows = reads_rows(module)
     agents = tuple(map(str, range(module.model_config.get(NUM_AGENTS, 1))))
-    return PolicyMapping(
-        agents, (SHARED,), (0,) * len(agents), shape, module.action_space, rows=rows, picture=picture
-    )
+    actions = network_action_space(module.action_space)
+    return PolicyMapping(agents, (SHARED,), (0,) * len(agents), shape, actions, rows=rows, picture=picture)
 
 
 def reads_rows(module: TorchRLModule) -> bool:

@@ -17,6 +17,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.factory import input_shape
 from camac_dra.models.team import SHARED, PolicyMapping
+from camac_dra.rllib.action_inputs import network_action_space
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.connectors import (
     USE_RLLIB,
@@ -259,7 +260,7 @@ def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) ->
     actor = module.actor
     scales = _scales(actor)
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)
-    if actor.input_shape != expected or module.action_space != team.action_space:
+    if actor.input_shape != expected or network_action_space(module.action_space) != team.action_space:
         raise CapabilityError(
             "rl_module_spec: cannot save a checkpoint, because the network does not match the environment. "
             f"The network has input shape {actor.input_shape} and action space {module.action_space}. It "

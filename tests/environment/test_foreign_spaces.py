@@ -155,7 +155,7 @@ def test_gymnasium_action_masks_are_read_from_observations_and_infos(
     [
         (spaces.Discrete(3), [1, 0]),
         (spaces.Discrete(3), 1),
-        (MANY, [1, 1, 1, 0, 0]),
+        (MANY, [1, 1, 1, 0]),
         (MANY, ([1, 1], [1, 1])),
     ],
 )

@@ -87,9 +87,7 @@ def _shapes(mask: Any) -> Any:
 def _advice(sizes: list[int]) -> str:
     if not sizes:
         return "Only discrete actions can be masked"
+    advice = f"Use an array with one entry per action, {sum(sizes)} entries in all"
     if len(sizes) == 1:
-        return f"Use an array with one entry per action, {sizes[0]} in all"
-    return (
-        f"Its discrete components have {sizes} choices. Use one array with {sum(sizes)} entries, or one "
-        "array per component, nested like the space"
-    )
+        return advice
+    return f"{advice}, or one for each of its discrete components of {sizes} choices, nested like the space"
