@@ -9,6 +9,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
+from ray.rllib.utils.spaces.simplex import Simplex
 
 from camac_dra.models import BaseModel
 from camac_dra.models.layers import MLP
@@ -26,8 +27,14 @@ ACTIONS = {
     "masked": spaces.Discrete(5),
     "levels": spaces.MultiDiscrete([2, 4, 3]),
     "box": spaces.Box(-1.0, 4.0, (2,)),
+    "masked levels": spaces.MultiDiscrete([2, 4, 3]),
+    "unbounded": spaces.Box(np.float32([-np.inf, 1.0, -2.0]), np.float32([np.inf, np.inf, 3.0])),
+    "simplex": Simplex((2, 3)),
+    "tuple": spaces.Tuple([spaces.Discrete(3), spaces.Tuple([spaces.MultiDiscrete([2, 4])])]),
+    "dict": spaces.Dict(rate=spaces.Box(2.0, 9.0, (2,)), site=spaces.Discrete(4), split=Simplex((3,))),
+    "masked dict": spaces.Dict(rate=spaces.Box(-np.inf, np.inf, (1,)), site=spaces.MultiDiscrete([3, 2])),
 }
-MASK_SIZES = {"masked": [5]}
+MASK_SIZES = {"masked": [5], "masked levels": [2, 4, 3], "masked dict": [3, 2]}  # masks are flat
 
 
 @dataclass
