@@ -65,7 +65,9 @@ def _fails_on_whole_observation(module: TorchRLModule, shape: tuple[int, ...]) -
     config = network_config(module.model_config[NETWORK])
     if len(shape) != 2 or not has_network_class(config.model):
         return False
-    team = PolicyMapping(("0",), (SHARED,), (0,), shape, module.action_space, rows=False)
+    team = PolicyMapping(
+        ("0",), (SHARED,), (0,), shape, network_action_space(module.action_space), rows=False
+    )
     try:
         make_actor(config, team, torch.Generator())  # which leaves the seeded global generator alone
     except ModelError:

@@ -33,6 +33,7 @@ ACTIONS = {
     "tuple": spaces.Tuple([spaces.Discrete(3), spaces.Tuple([spaces.MultiDiscrete([2, 4])])]),
     "dict": spaces.Dict(rate=spaces.Box(2.0, 9.0, (2,)), site=spaces.Discrete(4), split=Simplex((3,))),
     "masked dict": spaces.Dict(rate=spaces.Box(-np.inf, np.inf, (1,)), site=spaces.MultiDiscrete([3, 2])),
+    "differing": [spaces.MultiBinary(3), spaces.Dict(a=spaces.Discrete(4, start=2), b=VECTOR), Simplex((2,))],
 }
 MASK_SIZES = {"masked": [5], "masked levels": [2, 4, 3], "masked dict": [3, 2]}  # masks are flat
 
@@ -63,7 +64,9 @@ class Jobs(MultiAgentEnv):
             mask = spaces.Box(0.0, 1.0, (sum(self._mask_sizes),))
             observations = spaces.Dict(observation=self._features, action_mask=mask)
         self.observation_spaces = dict.fromkeys(AGENTS, observations)
-        self.action_spaces = dict.fromkeys(AGENTS, ACTIONS[config["actions"]])
+        actions = ACTIONS[config["actions"]]
+        by_agent = actions if isinstance(actions, list) else [actions] * len(AGENTS)
+        self.action_spaces = dict(zip(AGENTS, by_agent, strict=True))
 
     def reset(self, *, seed=None, options=None):
         super().reset(seed=seed)

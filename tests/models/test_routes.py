@@ -293,7 +293,10 @@ def test_run_with_rllib_and_the_stored_routes_take_the_same_actions(tmp_path, ra
 
 @pytest.mark.parametrize(
     "case",
-    [Case.draw(seed, network="recurrent", sharing="shared") for seed in (204, 208)],
+    [
+        Case.draw(201, actions=name, network="recurrent", sharing="shared")
+        for name in ("masked levels", "dict")
+    ],
     ids=str,
 )
 def test_onnx_runtime_takes_the_actions_of_an_evaluation(case, tmp_path):
