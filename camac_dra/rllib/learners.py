@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
+import warnings
 from collections.abc import Iterator
+from contextlib import nullcontext
 from functools import cache
 from typing import Any
 
@@ -13,10 +15,11 @@ from ray.rllib.core import COMPONENT_OPTIMIZER
 from ray.rllib.core.columns import Columns
 from ray.rllib.core.learner.torch.torch_learner import TorchLearner
 from ray.rllib.core.learner.training_data import TrainingData
-from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
+from ray.rllib.evaluation.postprocessing import Postprocessing
+from ray.rllib.policy.sample_batch import MultiAgentBatch
 
 from camac_dra.rllib.internals import make_train_batch
-from camac_dra.rllib.minibatches import epoch_minibatches, has_independent_rows, minibatches
+from camac_dra.rllib.minibatches import BatchSize, epoch_minibatches, minibatches
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -38,9 +41,12 @@ class MaskedLoss(TorchLearner):
         both networks zero gradients, whereas a constant loss would give them none.
         """
         if Columns.LOSS_MASK not in batch or batch[Columns.LOSS_MASK].any():
-            return super().compute_loss_for_module(
-                module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
-            )
+            # RLlib's explained variance of one row is NaN, which the run's metrics leave out.
+            is_one_row = len(batch) == 1
+            with warnings.catch_warnings(action="ignore") if is_one_row else nullcontext():
+                return super().compute_loss_for_module(
+                    module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
+                )
         module = self.module[module_id].unwrapped()
         embeddings = fwd_out.get(Columns.EMBEDDINGS)
         values = module.compute_values(batch, embeddings=embeddings)
@@ -92,17 +98,17 @@ class WholeEpochs(MaskedLoss):
         shuffle_batch_per_epoch: bool = False,
         **kwargs: Any,
     ) -> Any:
-        batch, rows = self._common_batch(training_data)
-        if not rows:  # RLlib needs a minibatch with a module
+        batch, sizes = self._common_batch(training_data)
+        if not sizes:  # RLlib needs a minibatch with a module
             return [batch]
+        name, (rows, _) = next(iter(sizes.items()))
         size = minibatch_size or batch.count
-        if len(self.module) > 1 or max(rows.values()) < size:
-            per_epoch = {name: math.ceil(count / (minibatch_size or count)) for name, count in rows.items()}
+        if len(self.module) > 1 or rows < size or Columns.SEQ_LENS in batch[name]:
+            per_epoch = {name: each.minibatches(minibatch_size) for name, each in sizes.items()}
             return epoch_minibatches(batch, per_epoch, num_epochs, shuffle_batch_per_epoch)
-        # A single module that fills a minibatch is cut as in RLlib, across the epochs' boundaries.
-        (name,) = rows
-        count = max(num_epochs, num_total_minibatches or math.ceil(num_epochs * rows[name] / size))
-        if minibatch_size and has_independent_rows(batch[name]):
+        # A single feedforward module that fills a minibatch is cut as in RLlib, across epochs.
+        count = max(num_epochs, num_total_minibatches or math.ceil(num_epochs * rows / size))
+        if minibatch_size and Postprocessing.ADVANTAGES in batch[name]:  # V-trace needs steps in order
             return minibatches(batch, minibatch_size, count, shuffle_batch_per_epoch)
         return super()._create_iterator_if_necessary(
             training_data=TrainingData(batch=batch),
@@ -113,8 +119,8 @@ class WholeEpochs(MaskedLoss):
             **kwargs,
         )
 
-    def _common_batch(self, training_data: TrainingData) -> tuple[MultiAgentBatch, dict[str, int]]:
-        """Return the batch of the modules that all learners update, and the most rows that one has of each.
+    def _common_batch(self, training_data: TrainingData) -> tuple[MultiAgentBatch, dict[str, BatchSize]]:
+        """Return the batch of the modules that all learners update, and each one's largest size among them.
 
         If there is nothing to learn from, the batch keeps its masked rows, and the second result is empty.
         """
@@ -128,18 +134,18 @@ class WholeEpochs(MaskedLoss):
             }
         except Exception as error:  # noqa: BLE001 (raised below, after notifying the other learners)
             failure = error
-        own = [[_valid_rows(modules.get(name)), name not in modules, failure is not None] for name in names]
-        maxima = torch.tensor(own, dtype=torch.long, device=self.device)  # (modules, 3)
+        own = [[*BatchSize.of(modules.get(n)), n not in modules, failure is not None] for n in names]
+        maxima = torch.tensor(own, dtype=torch.long, device=self.device)  # (modules, 4)
         if self.config.num_learners > 1:
             torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
-        counts, missing, failed = maxima.T.tolist()
-        if any(failed):
+        if maxima[:, -1].any():
             raise failure or TrainingDivergedError(
                 "another learner failed to build its train batch. See that learner's error for the cause"
             )
-        common = {name: count for name, count, gap in zip(names, counts, missing, strict=True) if not gap}
-        rows = {name: count for name, count in common.items() if count}
-        return MultiAgentBatch({name: modules[name] for name in rows or common}, batch.env_steps()), rows
+        merged = zip(names, maxima.tolist(), strict=True)
+        common = {name: BatchSize(*size) for name, (*size, is_missing, _) in merged if not is_missing}
+        sizes = {name: size for name, size in common.items() if size.rows}
+        return MultiAgentBatch({name: modules[name] for name in sizes or common}, batch.env_steps()), sizes
 
 
 class InStep(WholeEpochs):
@@ -169,16 +175,6 @@ class RepeatedBatches(TorchLearner):
     def _create_iterator_if_necessary(self, **kwargs: Any) -> Iterator[MultiAgentBatch]:
         for _ in range(self.config.circular_buffer_iterations_per_batch):
             yield from super()._create_iterator_if_necessary(**kwargs)
-
-
-def _valid_rows(batch: SampleBatch | None) -> int:
-    """Return the number of rows in a module's batch, or 0 if the loss mask excludes all of them.
-
-    If the mask excludes only some rows, those rows are still counted.
-    """
-    if batch is None or (Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any()):
-        return 0
-    return len(batch)
 
 
 @cache

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 import torch
 from ray.rllib.core.columns import Columns
@@ -16,6 +16,25 @@ from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
 from camac_dra.rllib.episodes import LOWER_BIDS
+
+
+class BatchSize(NamedTuple):
+    """The numbers of rows and of blocks in a module's batch."""
+
+    rows: int
+    blocks: int
+
+    @classmethod
+    def of(cls, batch: SampleBatch | None) -> BatchSize:
+        """Return a batch's size, including masked rows; zero if the loss mask excludes all of them."""
+        if batch is None or (Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any()):
+            return cls(0, 0)
+        ends = _block_ends(batch)
+        return cls(len(batch), len(batch[Columns.ACTIONS] if ends is None else ends))
+
+    def minibatches(self, size: int | None) -> int:
+        """Return the number of minibatches of about ``size`` rows per epoch; 1 if ``size`` is None."""
+        return 1 if size is None else min(math.ceil(self.rows / size), self.blocks)
 
 
 def epoch_minibatches(
@@ -51,13 +70,8 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
         yield MultiAgentBatch(parts, batch.env_steps())
 
 
-def has_independent_rows(rows: SampleBatch) -> bool:
-    """Return whether a batch is PPO's, without sequences."""
-    return Postprocessing.ADVANTAGES in rows and Columns.SEQ_LENS not in rows
-
-
 def _split(rows: SampleBatch, count: int) -> list[SampleBatch]:
-    """Deal the blocks at random to ``count`` minibatches. If there are too few, each minibatch gets one."""
+    """Deal the blocks at random to ``count`` minibatches. If another learner has more, some are reused."""
     if count == 1:
         return [rows]
     ends = _block_ends(rows)
@@ -83,7 +97,7 @@ def _block_ends(rows: SampleBatch) -> torch.Tensor | None:
     """Return the index after each block's last row, or None if each entry of the first axis is a block."""
     if LOWER_BIDS in rows:
         is_last = rows[LOWER_BIDS] == 0
-    elif Postprocessing.ADVANTAGES in rows:
+    elif Postprocessing.ADVANTAGES in rows or Columns.SEQ_LENS in rows or Columns.LOSS_MASK not in rows:
         return None
     else:  # V-trace: a masked row holds the final observation of the steps before it
         is_last = ~rows[Columns.LOSS_MASK].bool()

@@ -146,7 +146,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
     if isinstance(config, PPOConfig):
-        _configure_ppo(config, run, team)
+        _configure_ppo(config, run, len(team.agent_ids))
     else:
         _configure_asynchronous(config, run)
     return config
@@ -163,16 +163,14 @@ def _module_spec(settings: dict[str, Any], team: PolicyMapping, seed: int) -> Ne
     return MultiRLModuleSpec(rl_module_specs=specs)
 
 
-def _configure_ppo(config: PPOConfig, run: Config, team: PolicyMapping) -> None:
+def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
     """Apply the settings specific to PPO and AuctionPPO."""
     training = run.training
     num_envs, steps = sampled(run)
     if isinstance(config, _ByFragments):
         config.env_runners(rollout_fragment_length=steps)
     env_steps = num_envs * max(1, training.num_workers) * steps
-    # A shared recurrent policy keeps RLlib's own bound on minibatches, which is in environment steps.
-    has_own_bound = run.model.recurrent_size and len(team.policies) == 1
-    rows = env_steps * (1 if has_own_bound else len(team.agent_ids))
+    rows = env_steps * num_agents
     rows //= max(1, training.num_learners)
     if isinstance(config, PPOAuctions):
         config.training(rollouts_per_problem=training.rollouts_per_problem)

@@ -55,8 +55,9 @@ def test_every_policy_gets_whole_epochs_without_repeated_rows(kind, monkeypatch)
     rng = np.random.default_rng(0)
     for _ in range(40):
         counts = {f"p{index}": int(rng.choice([1, 2, 7, 40])) for index in range(rng.integers(1, 4))}
-        size, epochs = [6, 30, 500, None][rng.integers(4)], int(rng.integers(1, 5))
-        size = size if len(counts) > 1 else 500  # one policy that fills a minibatch has the test above
+        size, epochs = [2, 6, 30, 500, None][rng.integers(5)], int(rng.integers(1, 5))
+        if len(counts) == 1 and kind != "recurrent":  # one that fills a minibatch has the test above
+            size = 500
         learner._module = dict.fromkeys(counts)
         batch = MultiAgentBatch({name: rows_of(kind, count)[0] for name, count in counts.items()}, 10)
         options = {"num_epochs": epochs, "minibatch_size": size, "shuffle_batch_per_epoch": True}
@@ -65,10 +66,10 @@ def test_every_policy_gets_whole_epochs_without_repeated_rows(kind, monkeypatch)
         block = rows_of(kind, 1)[1]
         for name, count in counts.items():
             own = [step[name] for step in steps if name in step.policy_batches]
-            assert len(own) == epochs * (math.ceil(count * block / size) if size else 1)
+            assert len(own) == epochs * (min(count, math.ceil(count * block / size)) if size else 1)
             ids = [rows[Columns.ACTIONS].reshape(-1, block) for rows in own]
             assert all((each == each[:, :1]).all() and len(each.unique()) == len(each) for each in ids)
-            assert all(each.numel() <= (size or math.inf) for each in ids)
+            assert all(each.numel() <= max(block, size or math.inf) for each in ids)
             assert (torch.cat(ids)[:, 0].view(epochs, -1).sort().values == torch.arange(count)).all()
             if kind == "recurrent":
                 assert torch.equal(own[0][Columns.STATE_IN]["memory"], ids[0][:, 0])
