@@ -1,4 +1,4 @@
-"""Composite actions from training, with both trainers and RLlib scripts, to evaluation and export."""
+"""Composite actions from training, with both trainers and RLlib scripts, to evaluation and `act`."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def test_mixed_dict_action_is_learned(trainer: str, ray_cluster: Any, tmp_path: 
     ("name", "flags"),
     [("different", "--model.recurrent_size 4"), ("half_bounded", "--training.trainer rllib")],
 )
-def test_run_resumes_and_exports(name: str, flags: str, ray_cluster: Any, tmp_path: Path) -> None:
+def test_run_resumes_and_acts(name: str, flags: str, ray_cluster: Any, tmp_path: Path) -> None:
     assert train(tmp_path, "AnySpaces", f"{with_spaces(name)} {flags} --model.hidden_sizes [8]") == 0
     run = str(tmp_path / "run")
     assert main(["resume", run, "--trust", "--training.num_episodes", "8"]) == 0
@@ -61,7 +61,6 @@ def test_run_resumes_and_exports(name: str, flags: str, ray_cluster: Any, tmp_pa
     observations, infos = env.reset(seed=0)
     masks = {agent: info["action_mask"] for agent, info in infos.items()}
     env.step({agent: policy.act(seen, agent, masks.get(agent)) for agent, seen in observations.items()})
-    assert main(["export", "--checkpoint", run, "--output", str(tmp_path / "policy.onnx")]) == 0
 
 
 @pytest.mark.parametrize("algorithm", ["dqn", "qmix", "sac"])

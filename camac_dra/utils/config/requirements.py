@@ -129,7 +129,7 @@ def check_requirements(config: Config, estimate: Callable[[Config], ResourceEsti
             f"{found.observation:,} numbers each"
         )
         if excess_with("training.agent_ids", False) < 0.5 * excess:
-            cause += f" and a one-hot id of {found.agents:,} (set training.agent_ids to false to omit it)"
+            cause += f" and a one-hot id of {found.agents:,}, which training.agent_ids: false omits"
     uses_total = config.training.total_envs is not None and config.training.num_envs is None
     unused = "training.num_envs" if uses_total else "training.total_envs"
     lowered = {path: excess_with(path, minimum) for path, minimum in MINIMUM_VALUES.items() if path != unused}
