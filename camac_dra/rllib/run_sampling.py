@@ -38,7 +38,7 @@ class RunEnvironment(RLlibEnvironment):
         self.core.switch_cost = run.training.switch_cost
 
     @staticmethod
-    def vectorized(
+    def vectorized(  # type: ignore[override]  # a run always passes these arguments
         config: Mapping[str, Any], num_envs: int, seed: int, **options: Any
     ) -> VectorMultiAgentEnvironment:
         """Return the run's vector environment, which may be a third-party one."""

@@ -64,7 +64,7 @@ class RLlibEnvironment(MultiAgentEnv):
         self.core = self._env.core
         if _draws_instances(runner, getattr(config, "worker_index", 0)):
             shuffle_instances(self.core)
-        self.agents = list(self._env.agent_ids)
+        self.agents: list[Any] = list(self._env.agent_ids)
         self.possible_agents = list(self.agents)
         self.observation_spaces = dict.fromkeys(self.agents, self._env.observation_space)
         self.action_spaces = dict.fromkeys(self.agents, self._env.action_space)
@@ -76,11 +76,9 @@ class RLlibEnvironment(MultiAgentEnv):
         super().__init__()
 
     @staticmethod
-    def vectorized(
-        config: Mapping[str, Any], num_envs: int = 1, seed: int | None = None, *args: Any, **options: Any
-    ) -> VectorMultiAgentEnvironment:
+    def vectorized(config: Mapping[str, Any], *args: Any, **kwargs: Any) -> VectorMultiAgentEnvironment:
         """Return a batched version with arrays instead of dicts, given `VectorEnvironment`'s arguments."""
-        return VectorEnvironment(_problem_for(_creating_runner(), config), num_envs, seed, *args, **options)
+        return VectorEnvironment(_problem_for(_creating_runner(), config), *args, **kwargs)
 
     @property
     def episode_measures(self) -> dict[str, float]:
