@@ -7,10 +7,12 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+from gymnasium import spaces
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
+from camac_dra.environment.foreign.action_parts import leaves
 from camac_dra.environment.foreign.env_context import CONFIG
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -138,6 +140,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         env_steps=int(steps),
     )
     write_checkpoint(path, checkpoint, replace=True)
+    _warn_of_new_clipping(algorithm, first.action_space, path)
     in_script = (config.environment.factory or "").startswith(SCRIPT)
     for setting in [*unimportable_functions(config), *["environment.factory"] * in_script]:
         remedy = (
@@ -145,6 +148,23 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
             "'evaluate' and 'deploy' commands"
         )
         logger.warning("%s: the function set as %s cannot be imported. %s", path, setting, remedy)
+
+
+def _warn_of_new_clipping(algorithm: Algorithm, actions: Any, path: StrPath) -> None:
+    """Name the Boxes whose bounds RLlib's own env runner has ignored, because some of them are infinite."""
+    config = algorithm.config
+    if algorithm.env_runner_group.env_runner_cls is not MultiAgentEnvRunner:
+        return
+    if config.clip_actions and not config.normalize_actions:
+        return
+    for box in (leaf for leaf in leaves(actions) if isinstance(leaf, spaces.Box)):
+        if not box.is_bounded() and (box.bounded_below | box.bounded_above).any():
+            logger.warning(
+                "%s: clips its actions to %s, while RLlib sent them unclipped in training. If the "
+                "environment does not clip them itself, train with PPOArrays",
+                path,
+                box,
+            )
 
 
 def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:

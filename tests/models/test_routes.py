@@ -275,6 +275,11 @@ def test_rllib_and_the_stored_routes_take_the_same_actions(kind, case, tmp_path,
     assert_stored_routes_agree(checkpoint, tmp_path)
 
 
+def test_save_policies_names_bounds_that_rllib_has_ignored(tmp_path, ray_cluster, caplog):
+    sample_with_rllib(PPOConfig, Case.draw(106, actions="unbounded", sharing="shared", **STOCK), tmp_path)
+    assert "clips its actions to Box(" in caplog.text
+
+
 def test_run_with_rllib_and_the_stored_routes_take_the_same_actions(tmp_path, ray_cluster):
     case = Case.draw(301, network="plain")
     config = config_of(case, trainer="rllib", output_dir=str(tmp_path), batch_size=16, num_epochs=1)

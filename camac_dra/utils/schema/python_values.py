@@ -59,7 +59,7 @@ def add_representers(dumper: type[yaml.SafeDumper]) -> None:
     for dated in (date, datetime):  # without the explicit tag, they would be read as text
         dumper.add_representer(dated, _represent_date)
     dumper.add_representer(np.ndarray, _represent_array)
-    dumper.add_multi_representer(np.generic, _represent_numpy_scalar)
+    dumper.add_multi_representer(np.generic, _represent_numpy_scalar)  # type: ignore[type-abstract]
 
 
 def _sequence_representer(tag: str) -> Callable[[yaml.SafeDumper, Any], yaml.Node]:
@@ -83,7 +83,7 @@ def add_constructors(loader: type[yaml.SafeLoader]) -> None:
     """Let ``loader`` read the tags. Invalid content raises the built-in errors of a conversion."""
     for tag in _COLLECTIONS:
         loader.add_constructor(tag, _construct_collection)
-    loader.add_constructor("!ordered", lambda self, node: OrderedDict(self.construct_mapping(node, True)))
+    loader.add_constructor("!ordered", _construct_ordered)
     loader.add_constructor("!path", _construct_path)
     loader.add_constructor("!array", _construct_array)
     loader.add_constructor("!numpy", _construct_numpy_scalar)
@@ -91,6 +91,10 @@ def add_constructors(loader: type[yaml.SafeLoader]) -> None:
 
 def _construct_collection(loader: yaml.SafeLoader, node: Any) -> Any:
     return _COLLECTIONS[node.tag](loader.construct_sequence(node, deep=True))
+
+
+def _construct_ordered(loader: yaml.SafeLoader, node: Any) -> OrderedDict[Any, Any]:
+    return OrderedDict(loader.construct_mapping(node, deep=True))
 
 
 def _construct_path(loader: yaml.SafeLoader, node: Any) -> Path:
