@@ -56,7 +56,7 @@ def _is_delivered(leaf: Any, nested: bool) -> bool:
     if isinstance(leaf, spaces.Box):
         return not nested or (len(leaf.shape) == 1 and leaf.dtype in (np.float32, np.float64))
     return isinstance(leaf, spaces.Discrete | spaces.MultiDiscrete) and (
-        len(leaf.shape) <= 1 and not np.any(leaf.start)
+        len(leaf.shape or ()) <= 1 and not np.any(leaf.start)
     )
 
 
@@ -69,10 +69,10 @@ class ActionInputs(nn.Module):
         distribution: the class of the distribution that takes the result.
     """
 
-    _logits: torch.Tensor  # the outputs that are not padding
-    _order: torch.Tensor | None
-    _scale: torch.Tensor | None
-    _shift: torch.Tensor | None
+    logits: torch.Tensor  # the outputs that are not padding
+    order: torch.Tensor | None
+    scale: torch.Tensor | None
+    shift: torch.Tensor | None
 
     def __init__(self, space: Any) -> None:
         super().__init__()
@@ -96,10 +96,10 @@ class ActionInputs(nn.Module):
                 shift[means + num_means] = np.log(scale[means].clip(min=np.finfo(np.float32).eps))
         order = np.concatenate([by_leaf[i] for i in _by_sorted_keys(nest(space, itertools.count()))])
         is_scaled = shift.any() or (scale != 1.0).any()
-        self._set_constant("_logits", np.concatenate([np.zeros(0, np.int64), *logits]))
-        self._set_constant("_order", None if np.array_equal(order, np.arange(len(scale))) else order)
-        self._set_constant("_scale", scale if is_scaled else None)
-        self._set_constant("_shift", shift if is_scaled else None)
+        self._set_constant("logits", np.concatenate([np.zeros(0, np.int64), *logits]))
+        self._set_constant("order", None if np.array_equal(order, np.arange(len(scale))) else order)
+        self._set_constant("scale", scale if is_scaled else None)
+        self._set_constant("shift", shift if is_scaled else None)
         self.distribution = _distribution_class(space, list(map(len, by_leaf)))
 
     def _set_constant(self, name: str, values: np.ndarray | None) -> None:
@@ -109,21 +109,21 @@ class ActionInputs(nn.Module):
         """Convert ``outputs`` (rows, D * W + 2 * C). The rows of ``masks`` may omit the padding."""
         if masks is not None:
             outputs = outputs.masked_fill(self._forbidden(outputs, masks), MASKED_LOGIT)
-        if self._scale is not None and self._shift is not None:
-            outputs = outputs * self._scale + self._shift
-        return outputs if self._order is None else outputs[:, self._order]
+        if self.scale is not None and self.shift is not None:
+            outputs = outputs * self.scale + self.shift
+        return outputs if self.order is None else outputs[:, self.order]
 
     def _forbidden(self, outputs: torch.Tensor, masks: torch.Tensor) -> torch.Tensor:
         invalid = ~masks.reshape(len(outputs), -1)
         if invalid.shape[1] == self._num_logits == outputs.shape[1]:
             return invalid
-        if not self._num_logits or invalid.shape[1] not in (self._num_logits, len(self._logits)):
+        if not self._num_logits or invalid.shape[1] not in (self._num_logits, len(self.logits)):
             raise CapabilityError(
-                f"action_mask: must have one entry for each of the {len(self._logits)} discrete choices, got "
+                f"action_mask: must have one entry for each of the {len(self.logits)} discrete choices, got "
                 f"{invalid.shape[1]}"
             )
         forbidden = torch.zeros_like(outputs, dtype=torch.bool)
-        columns = slice(self._num_logits) if invalid.shape[1] == self._num_logits else self._logits
+        columns = slice(self._num_logits) if invalid.shape[1] == self._num_logits else self.logits
         forbidden[:, columns] = invalid
         return forbidden
 

@@ -91,7 +91,11 @@ def check_actions(config: AlgorithmConfig, core: Any) -> None:
         or not isinstance(space, spaces.Box | MixedSpace)
     ):
         return
-    if core.spaces.composite or any(own != space for own in core.spaces.own_actions):
+    if (
+        isinstance(space, MixedSpace)
+        or core.spaces.composite
+        or any(own != space for own in core.spaces.own_actions)
+    ):
         raise CapabilityError(
             "normalize_actions: must be True with arrays if the agents' action spaces differ, or have "
             "several parts or a Simplex"
