@@ -35,6 +35,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
+from camac_dra.environment.foreign.action_parts import CONTAINERS
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
 from camac_dra.models.distributions import CategoricalHead
@@ -43,7 +44,7 @@ from camac_dra.models.layers import linear
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.action_inputs import ActionInputs
 from camac_dra.rllib.distributions import Auction
-from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, without_mask
+from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, without_mask
 from camac_dra.rllib.module_parts import (
     CONVOLUTION,
     CRITIC,
@@ -241,6 +242,12 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         self.picture = find_picture(self, config)
         self.actor = build_actor(self, config, self.picture)
         self.critic = make_critic(config, team_of(self, self.picture), 1)
+        parts = getattr(self.observation_space, "spaces", {})
+        if MASK in parts and isinstance(parts[MASK], CONTAINERS):
+            raise CapabilityError(
+                f"{MASK}: must be one flat array with a standard RLlib configuration, got {parts[MASK]}. "
+                "Join its parts, or use PPOArrays"
+            )
         self._action_inputs = ActionInputs(self.action_space)
         self.action_dist_cls = self._action_inputs.distribution
 

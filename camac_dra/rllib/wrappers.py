@@ -20,6 +20,7 @@ from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.foreign import ForeignVectorEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.connectors import USE_RLLIB
 from camac_dra.rllib.env_runner import ArrayEnvRunner
@@ -74,6 +75,11 @@ def _as_third_party(env: Any) -> ForeignVectorEnvironment:
         raise CapabilityError(
             f"environment: a checkpoint would pad or order the observations of {agent!r} differently from "
             f"training. Train with PPOArrays, or {USE_RLLIB}"
+        )
+    if core.spaces.composite and not AgentSpaces.of(core.agent_ids, core.spaces).same_actions:
+        raise CapabilityError(
+            "environment: the agents' action spaces differ, and a checkpoint would arrange or scale their "
+            f"parts differently from training. Train with PPOArrays, or {USE_RLLIB}"
         )
     return core
 

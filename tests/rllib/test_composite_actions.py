@@ -8,11 +8,15 @@ from typing import Any
 
 import numpy as np
 import pytest
+from gymnasium import spaces
 from ray.rllib.algorithms.ppo import PPOConfig
 
 from camac_dra.models import load_policy
 from camac_dra.rllib import PPOArrays, network_spec, save_policies
+from camac_dra.rllib.modules import NetworkModule
+from camac_dra.rllib.wrappers import _as_third_party
 from camac_dra.run import main
+from camac_dra.utils.errors import CapabilityError
 from tests.environment.composite import AnySpaces, Placement
 
 pytestmark = [
@@ -84,6 +88,17 @@ def test_arrays_train_rllibs_default_module(ray_cluster: Any) -> None:
         assert np.isfinite(algorithm.train()["learners"]["shared"]["total_loss"])
     finally:
         algorithm.stop()
+
+
+def test_standard_configuration_refuses_nested_masks_and_different_spaces() -> None:
+    spec = network_spec()
+    spec.module_class, spec.action_space = NetworkModule, spaces.Dict(pool=spaces.Discrete(2))
+    mask = spaces.Dict(pool=spaces.Box(0, 1, (2,)))
+    spec.observation_space = spaces.Dict(job=spaces.Box(0, 1, (1,)), action_mask=mask)
+    with pytest.raises(CapabilityError, match="action_mask: must be one flat array"):
+        spec.build()
+    with pytest.raises(CapabilityError, match="the agents' action spaces differ"):
+        _as_third_party(AnySpaces({"spaces": "different"}))
 
 
 def test_standard_ppo_and_its_checkpoint_act_alike(ray_cluster: Any, tmp_path: Path) -> None:
