@@ -45,6 +45,14 @@ class AuctionEnvRunner(ArrayEnvRunner):
     environments at once, except in evaluation.
     """
 
+    def make_env(self) -> None:
+        """Create the environment. A user's conflict resolver, also one from a callback, then gets bids."""
+        super().make_env()
+        core = self.env.core
+        if isinstance(core, VectorEnvironment) and core.config.has_custom_mechanism:
+            core.config = core.config.with_value("custom_auction", True)
+            core.set_mechanism(core.config.mechanism)
+
     def _make_core(self, settings: dict[str, Any], seed: int) -> VectorEnvironment:
         self._rollouts = 1 if self.config.in_evaluation else self.config.rollouts_per_problem
         self._noise = np.random.default_rng(seed)

@@ -162,10 +162,29 @@ def test_a_resolver_that_calls_highest_bid_makes_its_schedules(resolver):
 
 
 def test_a_partial_grant_that_equals_the_bid_stays_partial():
-    env = VectorEnvironment({**PROBLEM, "mechanism": remainder})
+    env = VectorEnvironment({**PROBLEM, "mechanism": remainder, "custom_auction": True})
     env.reset()
     grants = env.step(np.array([[[0.9], [0.5], [0.1], [0.1]]])).info["grants"]
     assert grants[0].sum(axis=1).tolist() == [1, 1, 0, 1]
+
+
+def test_without_an_auction_a_resolver_grants_at_most_the_requests():
+    grants = []
+    for mechanism in ("proportional", pro_rata):
+        env = VectorEnvironment({**PROBLEM, "mechanism": mechanism})
+        env.reset()
+        grants.append(env.step(np.full((1, 4, 1), 0.2)).info["grants"])
+    np.testing.assert_allclose(*grants)
+    assert (grants[1] < SIZES).any()
+
+
+def test_auction_ppo_implies_the_auction_and_other_settings_refuse_it():
+    settings = {"environment": {**PROBLEM, "mechanism": f"{__name__}.second"}}
+    auctions = {"training.trainer": "rllib", "training.algorithm": "AuctionPPO"}
+    assert not build_config(settings).environment.has_auctions
+    assert build_config(settings, auctions).environment.has_auctions
+    with pytest.raises(ConfigurationError, match=r"contention: must be 0\.0 with custom_auction"):
+        build_config(settings, {"environment.custom_auction": True, "environment.contention": 1.0})
 
 
 @pytest.mark.slow

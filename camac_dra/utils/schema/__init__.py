@@ -261,6 +261,8 @@ class Config(Section):
             return needed if self.model.type in ENTITY_MODELS else {}
         if self.training.trainer == "rllib":
             needed = {**needed, **spec_for(self.learns).required}
+            if self.learns == AUCTION_PPO and self.environment.has_custom_mechanism:
+                needed["environment.custom_auction"] = True
         if self.model.type == "market":
             return {
                 **needed,

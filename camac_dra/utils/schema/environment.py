@@ -163,6 +163,11 @@ class EnvironmentConfig(ForeignProblem):
         "Choose the mechanism that turns conflicting requests into grants. Give the name of a built-in "
         "one, or a custom function as a dotted path or a callable.",
     )
+    custom_auction: bool = setting(
+        False,
+        "If true, your own mechanism resolves bids, as highest_bid does: a winner gets its whole maximum "
+        "request. That needs action_type priority and no contention. AuctionPPO and the job shops imply it.",
+    )
     agreement: Literal["proportional", "weighted", "max_weight"] | None = setting(
         None,
         "Choose how agents reduce their requests to fit a capacity. This setting replaces "
@@ -319,6 +324,9 @@ class EnvironmentConfig(ForeignProblem):
         if names is not None and len(set(names)) < len(names):
             duplicate = next(name for name in names if names.count(name) > 1)
             yield "agent_names", f"must be unique, but contains {duplicate!r} {names.count(duplicate)} times"
+        if self.custom_auction:
+            faults = self.auction_faults("with custom_auction")
+            yield from ((path.removeprefix("environment."), message) for path, message in faults)
         yield from self._check_references()
         yield from self._check_deadlines_and_quotas()
         if self.weights is not None and len(self.weights) != self.num_agents:
@@ -471,10 +479,17 @@ class EnvironmentConfig(ForeignProblem):
         return index if 0 <= index < self.num_agents else -1
 
     @property
+    def has_custom_mechanism(self) -> bool:
+        """Whether ``mechanism`` is a user's function."""
+        return self.mechanism not in get_args(KnownMechanism)
+
+    @property
     def has_custom_auction(self) -> bool:
         """Whether a user's conflict resolver decides an auction: it gets bids, and there is no contention."""
-        is_custom = self.mechanism not in get_args(KnownMechanism)
-        return is_custom and self.action_type == "priority" and not self.contention
+        is_wanted = self.custom_auction or self.dynamics.built_in_kind in ("job_shop", "order_book")
+        return (
+            is_wanted and self.has_custom_mechanism and self.action_type == "priority" and not self.contention
+        )
 
     @property
     def has_auctions(self) -> bool:

@@ -432,9 +432,14 @@ class DynamicsConfig(Section):
         has_section = base in ("replay", "sessions") and getattr(self, base) is not None
         return base if has_section and not self.options else self.kind
 
+    @property
+    def built_in_kind(self) -> str | None:
+        """``kind`` if it is built in, or else the built-in scenario that it is known to extend."""
+        return self.kind if self.kind in KINDS else self.value_at("known_traits.extends")
+
     def scenario_defaults(self) -> dict[str, Any]:
         """Return the environment's defaults in this scenario, or in the built-in one that it extends."""
-        kind = self.kind if self.kind in KINDS else self.value_at("known_traits.extends")
+        kind = self.built_in_kind
         defaults = dict(KINDS[kind].defaults) if kind in KINDS else {}
         if kind == "sessions" and self.sessions is not None:
             defaults["max_episode_length"] = slots_per_day(self.sessions)
