@@ -295,7 +295,7 @@ def test_what_cannot_be_exported_is_refused_and_nothing_is_written(tmp_path, cap
 
 
 def test_a_wrong_conversion_of_actions_is_noticed(tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(graph._OwnActions, "forward", lambda self, actions: actions + 1)
+    monkeypatch.setattr(graph.OwnActions, "forward", lambda self, actions: [actions + 1])
     assert export(third_party(tmp_path, "plain"), tmp_path / "policy.onnx") == 2
     assert "differ in their action" in capsys.readouterr().err
 
