@@ -121,6 +121,14 @@ def test_recurrent_critic_reads_the_final_observation_of_a_truncated_agent(leave
     assert batch["targets"][0][batch["active"][0]].tolist() == pytest.approx([expected] * 2, abs=1e-6)
 
 
+def test_critic_gives_the_same_targets_in_several_passes(monkeypatch):
+    algorithm = algorithm_for({}, training__critic="centralized")
+    arguments = algorithm.env_runner.sample(), algorithm.learner.policies["shared"], slice(None), 0.9, 0.8
+    expected = compute_targets(*arguments)["targets"]
+    monkeypatch.setattr("camac_dra.training.algorithms.ppo._MAX_CRITIC_ROWS", 60)
+    np.testing.assert_allclose(compute_targets(*arguments)["targets"], expected, atol=1e-6)
+
+
 def test_action_that_version_0_3_0_held_is_released():
     runner = algorithm_for({"acts": 1, "leaves": 7, "paid": 7, "jobs": 1}).env_runner
     runner.sample()

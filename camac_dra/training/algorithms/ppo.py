@@ -43,6 +43,7 @@ from camac_dra.training.algorithms.learner import (
 from camac_dra.training.algorithms.optimization import LearningScheduler, check_loss
 from camac_dra.utils.errors import TrainingDivergedError
 
+_MAX_CRITIC_ROWS = 2**18  # in one pass, which bounds the memory of its activations
 VALUE_WEIGHT = 0.5  # weight of the value loss relative to the policy loss
 MIN_ADVANTAGE_STD = 1e-4  # in reward units; smaller variation is noise, and must not be amplified
 _TRAINED_PARTS = (*ACTING_PARTS, "value", "return_scaler")
@@ -503,6 +504,12 @@ def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor |
 
     The inputs and the result all start with the axes (T, B, n): steps, environments and agents.
     """
+    steps = max(1, _MAX_CRITIC_ROWS // max(1, x.shape[1] * x.shape[2]))
+    if len(x) > steps:
+        parts = (slice(start, start + steps) for start in range(0, len(x), steps))
+        return np.concatenate(
+            [_predict_returns(policy, x[t], None if joint is None else joint[t]) for t in parts]
+        )
     size = policy.stack_size
     values = policy.values(to_rows(x, 2, size), None if joint is None else to_rows(joint, 2, size))
     returns = values if policy.return_scaler is None else policy.return_scaler.to_returns(values)

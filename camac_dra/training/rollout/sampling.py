@@ -212,18 +212,19 @@ def _assign_rewards(
     if fragment.hidden_resets is not None:
         columns["memory"] = np.stack(memories)
         columns["starts"] = np.pad(fragment.hidden_resets, ((1, 0), (0, 0), (0, 0)))
-    decisions: dict[str, Any] = {name: column for name, column in columns.items() if column is not None}
+    columns = {name: column for name, column in columns.items() if column is not None}
     paid = Outcomes(fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.truncated)
-    decisions, outcomes = credit.assign(decisions, paid, fragment.present)
-    if "memory" in decisions:
+    decisions, outcomes = credit.assign(columns, paid, fragment.present)
+    changes = vars(outcomes) | decisions
+    if "memory" in changes:
         first = outcomes.active[: outcomes.held_steps + 1].argmax(0)  # (B, N)
-        decisions["memory"] = np.take_along_axis(decisions["memory"], first[None, :, :, None], axis=0)[0]
-        decisions["hidden_resets"] = decisions.pop("starts")[1:]
+        changes["memory"] = np.take_along_axis(changes["memory"], first[None, :, :, None], axis=0)[0]
+        changes["hidden_resets"] = changes.pop("starts")[1:]
     if team is not None:
-        decisions["team_observations"] = decisions.pop("team")[moved_steps(outcomes.held_steps)]
+        changes["team_observations"] = changes.pop("team")[moved_steps(outcomes.held_steps)]
     if fragment.global_states is not None:  # held rows have none
-        decisions["global_states"] = np.pad(fragment.global_states, ((outcomes.held_steps, 0), (0, 0)))
-    return replace(fragment, **decisions, **vars(outcomes))
+        changes["global_states"] = np.pad(fragment.global_states, ((outcomes.held_steps, 0), (0, 0)))
+    return replace(fragment, **changes)
 
 
 def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
