@@ -10,6 +10,7 @@ from typing import Any
 
 from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
 from camac_dra.utils.command_line import path_option
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
@@ -61,7 +62,7 @@ def with_data(
     fitted = fit_run_to_data(played)
     for setting in settings:
         used = chosen if setting.startswith(TEST_OPTIONS) else fitted
-        if used.value_at(setting) != config.value_at(setting):
+        if plain(used.value_at(setting)) != plain(config.value_at(setting)):
             raise ConfigurationError(
                 f"--{setting}: would have no effect, because the scenario's data decide it. Select the data "
                 f"with --data, and filter the test data under {TEST_OPTIONS}"

@@ -27,7 +27,7 @@ def read_held_actions(state: dict[str, Any]) -> dict[str, Any]:
             "left": state["terminated"] & held,
             "num_actions": held.astype(int),
         },
-        "backlog": {
+        "held_rows": {
             "rows": rows | outcomes if held.any() else {},
             "indices": np.stack([np.zeros_like(envs), envs, agents]),
         },

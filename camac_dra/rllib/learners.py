@@ -43,7 +43,11 @@ class MaskedLoss(TorchLearner):
         if Columns.LOSS_MASK not in batch or batch[Columns.LOSS_MASK].any():
             # RLlib's explained variance of one row is NaN, which the run's metrics leave out.
             is_one_row = len(batch) == 1
-            with warnings.catch_warnings(action="ignore") if is_one_row else nullcontext():
+            with (
+                warnings.catch_warnings(action="ignore", category=UserWarning)
+                if is_one_row
+                else nullcontext()
+            ):
                 return super().compute_loss_for_module(
                     module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
                 )

@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 import numpy as np
 import torch
 from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.utils.replay_buffers.multi_agent_episode_buffer import MultiAgentEpisodeReplayBuffer
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
@@ -282,11 +283,9 @@ class RLlibTraining:
         self.rllib = processes.build()
         if self._latest is not None:
             self._send_state(self._latest)
-        if self._replay_buffer is not None:
-            self.rllib.local_replay_buffer = self._replay_buffer
-        elif self.rllib.local_replay_buffer is not None:
-            _seed_replay_buffer(self.rllib.local_replay_buffer, self.rllib.config.seed)
-        self._replay_buffer = self.rllib.local_replay_buffer
+        if self._replay_buffer is None and self.rllib.local_replay_buffer is not None:
+            self._replay_buffer = _SeededBuffer(self.rllib.config)  # SAC accepts only its own buffers' names
+        self.rllib.local_replay_buffer = self._replay_buffer
         learners, wanted = self.rllib.config.num_learners, self._run.training.num_learners
         if learners < wanted:
             where = f"with {learners} of {wanted} learners" if learners else "in the main process"
@@ -308,11 +307,17 @@ class RLlibTraining:
             )
 
 
-def _seed_replay_buffer(buffer: Any, seed: int) -> None:
-    """Make a buffer's samples repeat. RLlib gives it no seed, and samples the policies in a set's order."""
-    buffer.rng = np.random.default_rng(seed)
-    sample = buffer.sample
-    buffer.sample = lambda **options: sample(modules_to_sample=sorted(buffer.get_module_ids()), **options)
+class _SeededBuffer(MultiAgentEpisodeReplayBuffer):
+    """A buffer whose samples repeat. RLlib's has no seed, and samples the policies in a set's order."""
+
+    def __init__(self, config: Any) -> None:
+        super().__init__(
+            **{key: value for key, value in config.replay_buffer_config.items() if key != "type"}
+        )
+        self.rng = np.random.default_rng(config.seed)
+
+    def sample(self, *args: Any, **options: Any) -> Any:
+        return super().sample(*args, **{"modules_to_sample": sorted(self.get_module_ids()), **options})
 
 
 def _logged_items(results: Mapping[str, Any], key: str) -> list[Any]:

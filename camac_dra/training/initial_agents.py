@@ -6,6 +6,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import WEIGHTS, find_checkpoint, read_config_text, read_manifest
 from camac_dra.models.policy_loading import load_policy_for, saved_config
 from camac_dra.training.persistence.run_directory import find_run_directory, read_sessions
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.base import shown
@@ -56,7 +57,7 @@ def _check_same_network(config: Config, source: str) -> None:
     differences = [
         f"{setting} {shown(trained.value_at(setting))} (here {shown(config.value_at(setting))})"
         for setting in _NETWORK_SETTINGS
-        if trained.value_at(setting) != config.value_at(setting)
+        if plain(trained.value_at(setting)) != plain(config.value_at(setting))
     ]
     if differences:
         raise CheckpointError(

@@ -10,10 +10,12 @@ import pytest
 from gymnasium import spaces
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 
+from camac_dra.environment import ForeignVectorEnvironment
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
-from camac_dra.training.rollout.credit import SHORT_TRAJECTORY
+from camac_dra.training.rollout.credit import SHORT_TRAJECTORY, Outcomes, RewardCredit
 from camac_dra.utils.config.validation import warn_once
+from tests.environment.rllib_apis import Scripted
 from tests.training.test_foreign_training import foreign
 
 LENGTH = 30
@@ -97,6 +99,19 @@ def test_first_reward_that_comes_too_late_is_reported_and_later_ones_count(caplo
     assert credited == [0, paid]
     assert paid > 0
     assert caplog.text.count("paid after it had left") == 1
+
+
+def test_missed_reward_is_reported_after_one_that_came_in_time(caplog):
+    steps = [("bc", {}, {"a": True}, {}), ("c", {}, {"b": True}, {}), ("c", {"b": 1}, {}, {})]
+    steps += [("c", {"a": 7}, {}, {})]
+    env = ForeignVectorEnvironment(lambda: Scripted({"steps": steps}))
+    env.reset()
+    credit = RewardCredit(env, 1.0)
+    warn_once.cache_clear()
+    for count, is_reported in ((1, False), (2, False), (1, True)):
+        results = [env.step(np.zeros((1, 3), int)) for _ in range(count)]
+        credit.assign({}, Outcomes.of(results), env.present)
+        assert ("paid after it had left" in caplog.text) == is_reported
 
 
 def test_long_trajectory_of_a_leaver_is_held_whole():

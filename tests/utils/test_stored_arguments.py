@@ -12,6 +12,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models.policy_loading import changed_overrides, saved_config
 from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils import ConfigLoader
@@ -111,6 +112,25 @@ def test_value_that_could_not_be_loaded_again_is_refused_by_name(monkeypatch):
         as_yaml(with_option(np.zeros(3_000)))
 
 
+ARRAY_OF_ALIAS = ", !array {dtype: str, shape: [1501], values: *a}"
+
+
+def test_array_reads_the_values_behind_an_alias():
+    data = parse_yaml("{v: &v [1, 2], a: !array {dtype: int8, shape: [2], values: *v}}", "here")
+    assert data["a"].tolist() == [1, 2]
+
+
+def test_configurations_with_arrays_are_compared_by_value():
+    assert with_option(np.arange(3)) == with_option(np.arange(3))
+    assert with_option(np.arange(3)) != with_option(np.arange(1, 4))
+
+
+def test_factories_with_different_large_arrays_have_different_keys():
+    arrays = np.zeros((2, 2000))
+    arrays[1, 1000] = 1.0
+    assert len({ForeignFactory("json.loads", {"data": array}).key for array in arrays}) == 2
+
+
 @pytest.mark.parametrize(
     "text",
     [
@@ -119,6 +139,10 @@ def test_value_that_could_not_be_loaded_again_is_refused_by_name(monkeypatch):
         "!array {dtype: int8, shape: [1], values: [300]}",
         "!array {dtype: int8}",
         "!array [1]",
+        "!array {dtype: int8, shape: [-1], values: [1]}",
+        "!array {dtype: str, shape: [1, 2], values: [[a, b]]}",
+        "!array {dtype: bool, shape: [3000000, 0], values: []}",
+        pytest.param(f"[&a [{'x' * 1500}{', x' * 1500}]{ARRAY_OF_ALIAS * 2}]", id="padded strings"),
         "!numpy [U999999999, a]",
         "!tuple 3",
         "!ordered [1]",

@@ -58,8 +58,9 @@ class MixedSpace(spaces.Tuple):
 
 
 def is_simplex(space: Any) -> bool:
-    """Return whether a space is RLlib's ``Simplex``, a subclass of it, or its stand-in."""
-    return any(cls.__name__ == Simplex.__name__ for cls in type(space).__mro__)
+    """Return whether a space is RLlib's ``Simplex``, a subclass of it, or its stand-in. None is a Box."""
+    names = (cls.__name__ for cls in type(space).__mro__)
+    return not isinstance(space, spaces.Box) and Simplex.__name__ in names
 
 
 def entries(space: spaces.Dict | spaces.Tuple) -> Iterable[tuple[Any, Any]]:

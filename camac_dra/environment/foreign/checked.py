@@ -221,11 +221,11 @@ class CheckedEnvironment:
             self._read_observations(staying, cut)
         except ConfigurationError as error:
             raise self._add_step_and_seed(error) from error.__cause__
-        ended, cut_off = [], []
+        ended, truncated_agents = [], []
         if terminated or truncated or staying != playing:
             self._unfinished.update(playing)
             ended = [self._index[name] for name in self._unfinished & terminated]
-            cut_off = [self._index[name] for name in self._unfinished & truncated]
+            truncated_agents = [self._index[name] for name in self._unfinished & truncated]
             self._unfinished.difference_update(terminated, truncated)
         self.returning = _NO_AGENTS
         if terminated or truncated or self._departed:
@@ -242,7 +242,7 @@ class CheckedEnvironment:
             self.participants.update(self.present, compress(self._index, earned))
         self.present = staying
         self.reward += sum(earned)
-        return Transition(earned, ended, bool(cut), cut_off)
+        return Transition(earned, ended, bool(cut), truncated_agents)
 
     def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
         """Call ``reset`` or ``step`` on the environment and check that it returns the expected dicts."""

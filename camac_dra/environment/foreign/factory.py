@@ -37,7 +37,7 @@ from camac_dra.environment.foreign.placements import (
 )
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
@@ -196,7 +196,7 @@ class ForeignFactory:
     def key(self) -> Hashable:
         """A hashable identity, under which facts about the environment can be cached."""
         source = self.path if re.fullmatch(GYMNASIUM_ID, self.path) else self._load()
-        return source, repr(self.options), self.max_episode_length, self.process_timeout
+        return source, repr(plain(self.options)), self.max_episode_length, self.process_timeout
 
     @property
     def batched(self) -> bool:

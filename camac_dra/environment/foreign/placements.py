@@ -13,8 +13,10 @@ from functools import cache
 
 from camac_dra.environment.foreign.env_context import Placement
 
-RESERVED = range(500, 905)
-NUM_EPISODE_INDICES = 200  # of validation, and of the test; later episodes use them again
+# Of validation, and of the test; later episodes use them again. It is prime, so that the remainders of both
+# series differ.
+NUM_EPISODE_INDICES = 199
+RESERVED = range(500, 500 + 2 * NUM_EPISODE_INDICES + 5)
 
 Placements = tuple[Placement, ...]
 

@@ -73,7 +73,7 @@ class Fragment:
     masks: np.ndarray | None = None  # (T + 1, B, N, O) bool, the valid actions; None if all are valid
     final_masks: np.ndarray | None = None  # (D, N, O) bool, action masks of the final observations
     memory: np.ndarray | None = None  # (B, N, M) hidden state before the first step, if recurrent
-    seen: tuple[Any, ...] = ()  # (T,) the results of `Learner.watch`
+    seen: tuple[Any, ...] = ()  # (T,) the results of `Learner.watch`; None in the ``held_steps``
     returns: np.ndarray | None = None  # (D, N) per-agent returns of the finished episodes
     worker_index: int = 0
     weights_version: int = 0  # number of updates applied to the sampling weights

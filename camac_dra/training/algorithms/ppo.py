@@ -58,10 +58,10 @@ class ActorCritic(Actor):
         centralized_critic: whether the critic sees the whole team. If so, its input includes the part of
             each agent's observation that describes that agent.
         critic_uses_hidden_state: whether the critic's input is the policy's hidden state.
-        pauses_absent_agents: whether a hidden state advances only in active steps; see `PolicyMapping`.
+        skips_inactive_steps: whether a hidden state stands still in the inactive steps of a sequence.
     """
 
-    pauses_absent_agents = True
+    skips_inactive_steps = True
 
     def __init__(
         self,
@@ -108,7 +108,7 @@ class ActorCritic(Actor):
         self, x: torch.Tensor, memory: torch.Tensor, starts: torch.Tensor, active: torch.Tensor
     ) -> torch.Tensor:
         """Return `RecurrentTorso.sequence` as it was in sampling, given the ``active`` (T, rows) steps."""
-        if self.pauses_absent_agents and not active.all():
+        if self.skips_inactive_steps and not active.all():
             return self.torso.sequence(x, memory, starts, ~active)
         return self.torso.sequence(x, memory, starts)
 
@@ -160,7 +160,7 @@ class PPO(Learner[ActorCritic]):
         scaler = ReturnScaler() if training.normalize_returns else None
         policy = ActorCritic(actor, critic, scaler, training.critic == "centralized")
         # A state that is cleared after every absence may as well pause.
-        policy.pauses_absent_agents = self.team.pauses_absent_agents or self.team.resets_absent_agents
+        policy.skips_inactive_steps = self.team.pauses_absent_agents or self.team.resets_absent_agents
         return policy
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:

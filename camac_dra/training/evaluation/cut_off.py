@@ -8,6 +8,7 @@ from dataclasses import dataclass
 CUT_OFF = "cut_off"  # an episode's metric: its share of unplayed data, or 1 in a third-party environment
 MIN_CUT_OFF = 0.0005  # a smaller share of the data would be shown as 0.0 %
 _SETTING = "environment.max_episode_length"
+_PART_OF_TASK = "If the limit is part of the task, let the environment truncate its episodes there."
 
 
 @dataclass(frozen=True)
@@ -29,7 +30,7 @@ class CutOff:
         remedy = "Raise it to the length of the longest episode"
         if self.own_length is not None:
             remedy += f"; one of random play took {self.own_length:,} steps"
-        return f"Cut off: {limit} ends {count} before the environment's own end. {remedy}."
+        return f"Cut off: {limit} ends {count} before the environment's own end. {remedy}. {_PART_OF_TASK}"
 
 
 def cut_off_shares(episodes: Sequence[Mapping[str, float]]) -> list[float]:

@@ -332,6 +332,7 @@ def wait_until_unlocked(path: Path, seconds: float) -> None:
 
 _ADDED_SETTINGS = (
     "environment.competitive",
+    "environment.custom_auction",
     "environment.dynamics.replay.price_forecast",
     "environment.dynamics.replay.price_published",
     "environment.dynamics.replay.price_table",
@@ -374,7 +375,7 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     for path in _ADDED_SETTINGS:
         parent, _, name = path.rpartition(".")
         if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):
-            del reduce(getitem, parent.split("."), data)[name]
+            reduce(getitem, parent.split("."), data).pop(name, None)  # with a factory, some are not stored
     return data
 
 

@@ -17,13 +17,13 @@ from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.migrations.held_actions import read_held_actions
-from camac_dra.training.rollout.backlog import Backlog, Columns
+from camac_dra.training.rollout.held_rows import Columns, HeldRows
 from camac_dra.utils.config.validation import warn_once
 
 SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
 _NO_STEP = -1
 
-# The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the backlog
+# The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the held rows
 _REWARDS = "outcome/rewards"
 _DISCOUNTS = "outcome/discounts"
 _TERMINATED = "outcome/terminated"
@@ -78,9 +78,9 @@ class RewardCredit:
     fragment ends before that, the action is held back, and so is the rest of a short trajectory. They are
     released with the fragment in which the outcome is settled.
 
-    If the environment pays agents that have left, their whole trajectories are held until they return or the
-    episode ends. RLlib and turn-based games forbid such payments, so there holding starts with the first one.
-    Elsewhere it lasts until an episode has shown that there are none.
+    If the environment pays agents that have left, all their unreleased actions are held until they return or
+    the episode ends. RLlib and turn-based games forbid such payments, so there holding starts with the first
+    one. Elsewhere it lasts until an episode has shown that there are none.
 
     An agent's own rewards from before its first action go to that action. Team rewards count from its first
     action to the end of the episode.
@@ -107,7 +107,7 @@ class RewardCredit:
 
     def reset(self) -> None:
         """Forget the running episodes."""
-        self._backlog = Backlog()
+        self._held = HeldRows()
         self._accounts = _Accounts(
             early_rewards=np.zeros(self._shape),
             weights=np.full(self._shape, self._initial_weight),
@@ -133,8 +133,8 @@ class RewardCredit:
         if self._is_simultaneous(paid, present):
             self._count_actions(paid)
             return dict(decisions), paid
-        start = self._backlog.num_steps
-        rows = self._backlog.prepend({**decisions, **self._empty_outcomes(len(paid.done))})
+        start = self._held.num_steps
+        rows = self._held.prepend({**decisions, **self._empty_outcomes(len(paid.done))})
         first, latest = _first_and_last(rows[_ACTIVE])
         for step in range(len(paid.done)):
             self._begin_actions(rows, first, latest, start + step, paid.active[step])
@@ -151,7 +151,7 @@ class RewardCredit:
 
     def _is_simultaneous(self, paid: Outcomes, present: np.ndarray) -> bool:
         """Return whether every reward already stands beside its action, and no action is held."""
-        if self._agents_leave or self._backlog.rows or self._accounts.early_rewards.any():
+        if self._agents_leave or self._held.rows or self._accounts.early_rewards.any():
             return False
         if paid.truncated is not None or paid.terminated[~paid.done].any() or self._accounts.left.any():
             return False
@@ -180,7 +180,7 @@ class RewardCredit:
         """Add a step's ``rewards`` (B, N) to the open actions, and discount the step."""
         accounts = self._accounts
         is_open = latest != _NO_STEP
-        if not self._pays_leavers and (late := accounts.left & (rewards != 0.0)).any():
+        if (late := accounts.left & (rewards != 0.0)).any():
             self._start_holding_leavers(missed=late & ~is_open & (accounts.num_actions > 0))
         earned = accounts.early_rewards + accounts.weights * rewards
         rows[_REWARDS][_rows_of(latest, is_open)] += earned[is_open]
@@ -251,11 +251,11 @@ class RewardCredit:
         return np.where(is_settled, _NO_STEP, np.where(is_whole, first, latest))
 
     def _hold(self, rows: Columns, first: np.ndarray) -> None:
-        """Move each agent's rows from ``first`` (B, N) on into the backlog."""
+        """Move each agent's rows from ``first`` (B, N) on out of the fragment."""
         holds = first != _NO_STEP
         steps = np.arange(len(rows[_FINAL]))[:, None, None]
         selected = holds & (steps >= first) & (rows[_ACTIVE] | rows[_FINAL])
-        self._backlog = Backlog.of(rows, selected)
+        self._held = HeldRows.of(rows, selected)
         for name in (_REWARDS, _TERMINATED, _ACTIVE, _FINAL):
             rows[name][selected] = 0
         for column in rows.values():
@@ -290,7 +290,7 @@ class RewardCredit:
         """Return the held actions and the accounts, as plain values and arrays that are not copies."""
         return {
             "accounts": dict(vars(self._accounts)),
-            "backlog": dict(vars(self._backlog)),
+            "held_rows": dict(vars(self._held)),
             "pays_leavers": self._pays_leavers,
             "may_pay_leavers": self._may_pay_leavers,
             "agents_leave": self._agents_leave,
@@ -300,7 +300,7 @@ class RewardCredit:
         """Restore a state from `get_state` of any release, and take ownership of its arrays."""
         state = read_held_actions(state)
         self._accounts = _Accounts(**state["accounts"])
-        self._backlog = Backlog(**state["backlog"])
+        self._held = HeldRows(**state["held_rows"])
         self._pays_leavers = self._team_reward or state["pays_leavers"]
         self._may_pay_leavers = state["may_pay_leavers"]
         self._agents_leave = state["agents_leave"]

@@ -222,6 +222,7 @@ def _assign_rewards(
         changes["hidden_resets"] = changes.pop("starts")[1:]
     if team is not None:
         changes["team_observations"] = changes.pop("team")[moved_steps(outcomes.held_steps)]
+    changes["seen"] = (None,) * outcomes.held_steps + fragment.seen
     if fragment.global_states is not None:  # held rows have none
         changes["global_states"] = np.pad(fragment.global_states, ((outcomes.held_steps, 0), (0, 0)))
     return replace(fragment, **changes)

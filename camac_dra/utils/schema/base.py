@@ -210,7 +210,15 @@ class ContradictionError(ValueError):
         self.problems = problems
 
 
-class Section(BaseModel):
+def _without_arrays(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return {key: _without_arrays(entry) for key, entry in value.items()}
+    if isinstance(value, list | tuple):
+        return list(map(_without_arrays, value))
+    return value.tolist() if hasattr(value, "tolist") else value
+
+
+class Section(BaseModel):  # noqa: PLW1641 (pydantic adds the hash)
     """A configuration section: immutable, strict about names and types, and checked for conflicts.
 
     Neither ``True`` nor ``"20"`` counts as a number. If a setting cannot be null, ``null`` selects its
@@ -227,6 +235,13 @@ class Section(BaseModel):
         schema = handler(source)
         _accept_lists(schema)
         return schema
+
+    def __eq__(self, other: object) -> bool:
+        """Compare the settings. Arrays among the arguments of users' code are compared by their values."""
+        try:
+            return super().__eq__(other)
+        except ValueError:  # the truth of an array
+            return bool(_without_arrays(vars(self)) == _without_arrays(vars(other)))
 
     def settle(self) -> dict[str, str]:
         """Fill in derived settings, and return a dict of the settings that are ignored.

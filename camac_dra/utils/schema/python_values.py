@@ -5,6 +5,7 @@ They keep the arguments of users' code as they were given. Reading them imports 
 
 from __future__ import annotations
 
+import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, timezone
@@ -23,7 +24,10 @@ _DTYPES = (
 )
 _SCALARS = (str, float, bool, NoneType, bytes, date, _PATH)
 _CONTAINERS = (list, tuple, set, frozenset, dict, OrderedDict)
-_MAX_CHARACTERS = 2**24  # of an array of strings
+# Memory that a document's size does not bound, in characters: NumPy pads all strings to the longest, and the
+# rows of an empty array become lists.
+_MAX_PADDING = 2**22
+_EMPTY_LIST = 16
 KEY_TAGS = (*_COLLECTIONS, "!numpy")  # of the nodes other than scalars that may be keys
 
 
@@ -102,18 +106,32 @@ def _construct_path(loader: yaml.SafeLoader, node: Any) -> Path:
 
 
 def _construct_array(loader: yaml.SafeLoader, node: Any) -> np.ndarray:
-    fields: Any = loader.construct_mapping(node, deep=True)
-    return _array(**fields)
+    fields = {loader.construct_scalar(key): value for key, value in node.value}
+    if sorted(fields) != ["dtype", "shape", "values"]:
+        raise ValueError("an array has a dtype, a shape and values")
+    shape, values = (_scalars(loader, fields[name]) for name in ("shape", "values"))
+    return _array(loader, loader.construct_scalar(fields["dtype"]), shape, values)
 
 
 def _construct_numpy_scalar(loader: yaml.SafeLoader, node: Any) -> Any:
-    dtype, value = loader.construct_sequence(node, deep=True)
-    return _array(dtype, [], [value])[()]
+    dtype, value = _scalars(loader, node)
+    return _array(loader, dtype, [], [value])[()]
 
 
-def _array(dtype: str, shape: list[int], values: list[Any]) -> np.ndarray:
-    if dtype not in _DTYPES:
-        raise ValueError(f"unsupported dtype {dtype!r}")
-    if dtype == "str" and len(values) * max(map(len, values), default=0) > _MAX_CHARACTERS:
-        raise ValueError("the strings are too long")  # NumPy pads them all to the longest
+def _scalars(loader: yaml.SafeLoader, node: Any) -> list[Any]:
+    """Read a flat list from its node, since the list behind an alias may not be filled yet."""
+    if not isinstance(node, yaml.SequenceNode) or any(part.id != "scalar" for part in node.value):
+        raise ValueError("expected a flat list")
+    return loader.construct_sequence(node)
+
+
+def _array(loader: Any, dtype: str, shape: list[int], values: list[Any]) -> np.ndarray:
+    """Build an array, if the ``loader``'s document stays within `_MAX_PADDING`."""
+    if dtype not in _DTYPES or min(shape, default=0) < 0:
+        raise ValueError("unsupported dtype or shape")
+    characters = len(values) * max(map(len, values), default=0) if dtype == "str" else 0
+    empty_lists = 0 if values else math.prod(filter(None, shape)) * _EMPTY_LIST
+    loader.padding = getattr(loader, "padding", 0) + characters + empty_lists
+    if loader.padding > _MAX_PADDING:
+        raise ValueError("the arrays are too large")
     return np.array(values, dtype).reshape(shape)

@@ -14,7 +14,7 @@ Columns = dict[str, np.ndarray]  # (T, B, N, ...) or (T + 1, B, N, ...) by name
 
 
 @dataclass
-class Backlog:
+class HeldRows:
     """Rows of agents that are absent when a fragment ends, without the gaps between those rows.
 
     Attributes:
@@ -26,7 +26,7 @@ class Backlog:
     indices: np.ndarray = field(default_factory=lambda: np.zeros((3, 0), int))
 
     @classmethod
-    def of(cls, columns: Mapping[str, np.ndarray], selected: np.ndarray) -> Backlog:
+    def of(cls, columns: Mapping[str, np.ndarray], selected: np.ndarray) -> HeldRows:
         """Copy the ``selected`` (T + 1, B, N) rows. A column of T steps repeats its last one."""
         steps, envs, agents = np.nonzero(selected)
         if not len(steps):
