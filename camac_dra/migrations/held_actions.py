@@ -32,6 +32,5 @@ def read_held_actions(state: dict[str, Any]) -> dict[str, Any]:
             "indices": np.stack([np.zeros_like(envs), envs, agents]),
         },
         "pays_leavers": False,
-        "may_pay_leavers": True,
         "agents_leave": state["agents_leave"],
     }

@@ -14,7 +14,6 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import shown
 
-_LOWEST_BID = 0.5  # of a `ScoreHead`; the highest is 1
 _MIN_GAP = 1e-4  # relative to the others; keeps bids apart in a resolver that rounds them
 
 
@@ -45,10 +44,10 @@ def check_ranking_decides(core: VectorEnvironment, bids: np.ndarray, rng: np.ran
 
 
 def _with_same_ranking(bids: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-    """Return new bids (B, N). Their gaps are very uneven, so that they cross thresholds and margins."""
+    """Return new bids (B, N) in (0, 1), the range of baselines' bids. Uneven gaps cross any margins."""
     is_bid = bids > 0.0
     is_slot = np.pad(np.sort(is_bid, axis=1), ((0, 0), (0, 1)), constant_values=True)  # (B, N + 1)
     levels = ((rng.random(is_slot.shape) ** 4 + _MIN_GAP) * is_slot).cumsum(axis=1)
-    ascending = _LOWEST_BID + (1.0 - _LOWEST_BID) * levels[:, :-1] / levels[:, -1:]
+    ascending = levels[:, :-1] / levels[:, -1:]
     ranks = bids.argsort(axis=1).argsort(axis=1)
     return np.take_along_axis(ascending, ranks, axis=1) * is_bid

@@ -23,7 +23,8 @@ from camac_dra.utils.errors import CapabilityError
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
 RECURRENT_UNSUPPORTED = (
     "model.recurrent_size: PPOArrays, APPOArrays and IMPALAArrays do not support recurrent networks, nor "
-    "RLlib's use_lstm. Set it to null, or use a standard RLlib configuration such as PPOConfig"
+    "RLlib's use_lstm. Set it to null, or use a standard RLlib configuration such as PPOConfig. If agents "
+    "join and leave, RLlib's own may fail too: train with training.trainer 'own'"
 )
 _CONNECTORS = "does not call connectors"
 _FIXED_SETTINGS = {  # the only supported value, and the reason

@@ -20,9 +20,11 @@ from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.rllib.test_auctions import configured, shop
+from tests.training.test_score_metric import compared
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 SIZES = np.array([[1.0, 0.0], [2.0, 0.0], [1.0, 0.0], [0.0, 1.0]])  # the last job has a resource to itself
@@ -102,6 +104,10 @@ def reserve_price(requests, capacity, groups, most):
     return delegate(requests * (requests > 0.6 * most), capacity, groups, most=most)
 
 
+def low_reserve_price(requests, capacity, groups, most):  # below the agents' bids, but not the baselines'
+    return delegate(requests * (requests > 0.3 * most), capacity, groups, most=most)
+
+
 def clear_margin(requests, capacity, groups, most):
     *_, runner_up, best = np.sort(bids_of(requests, most), axis=1).T
     return serve_ranks([0], requests, most) * (best - runner_up > 0.1)[:, None, None]
@@ -141,7 +147,9 @@ def test_the_expected_gradient_is_that_of_the_expected_return(resolver, monkeypa
     torch.testing.assert_close(estimate, exact)
 
 
-@pytest.mark.parametrize("resolver", [pro_rata, reserve_price, clear_margin, delegate_without_extras])
+@pytest.mark.parametrize(
+    "resolver", [pro_rata, reserve_price, low_reserve_price, clear_margin, delegate_without_extras]
+)
 def test_a_resolver_that_uses_the_values_of_bids_is_refused(resolver):
     with pytest.raises(ConfigurationError, match=f"{resolver.__name__}.*only on the ranking"):
         runner_for(resolver).sample(num_episodes=len(RANKINGS))
@@ -159,6 +167,12 @@ def test_a_resolver_that_calls_highest_bid_makes_its_schedules(resolver):
             pass
         makespans.append([episode["makespan"] for episode in result.episodes])
     assert makespans[0] == makespans[1]
+
+
+def test_the_comparison_says_that_baselines_expect_the_highest_bid_to_win():
+    config = build_config({"environment": {**PROBLEM, "mechanism": second, "custom_auction": True}})
+    comparison = compared(config, task_for(config).heuristics()["random"]())
+    assert "as if the highest bid won" in " ".join(comparison.data_caveats())
 
 
 def test_a_partial_grant_that_equals_the_bid_stays_partial():

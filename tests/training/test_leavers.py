@@ -13,13 +13,14 @@ from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from camac_dra.environment import ForeignVectorEnvironment
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
-from camac_dra.training.rollout.credit import SHORT_TRAJECTORY, Outcomes, RewardCredit
+from camac_dra.training.rollout.credit import PROBATION_STEPS, SHORT_TRAJECTORY, Outcomes, RewardCredit
 from camac_dra.utils.config.validation import warn_once
 from tests.environment.rllib_apis import Scripted
 from tests.training.test_foreign_training import foreign
 
 LENGTH = 30
 FRAGMENT = 5
+IDLE = ("c", {"c": 0}, {}, {})
 
 
 class Picks(MultiAgentEnv):
@@ -112,6 +113,18 @@ def test_missed_reward_is_reported_after_one_that_came_in_time(caplog):
         results = [env.step(np.zeros((1, 3), int)) for _ in range(count)]
         credit.assign({}, Outcomes.of(results), env.present)
         assert ("paid after it had left" in caplog.text) == is_reported
+
+
+def test_leavers_of_a_parallel_environment_are_learned_from_in_its_first_episode():
+    env = ForeignVectorEnvironment(lambda: Scripted({"steps": [("c", {"a": 1}, {"a": True}, {}), IDLE]}))
+    env.reset()
+    env.discounts_own_moves = False
+    credit = RewardCredit(env, 1.0)
+    credited = []
+    for _ in range(PROBATION_STEPS + 1):
+        _, outcomes = credit.assign({}, Outcomes.of([env.step(np.zeros((1, 3), int))]), env.present)
+        credited.append(outcomes.rewards.sum())
+    assert credited == [0] * PROBATION_STEPS + [1]
 
 
 def test_long_trajectory_of_a_leaver_is_held_whole():

@@ -20,6 +20,7 @@ from camac_dra.training.evaluation.workers.own_workers import EvaluationWorker
 from camac_dra.training.evaluation.workers.spreading import current_queue, dispatch, spreading
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
 from tests.environment.rllib_apis import Matching
 from tests.training.gate import gate_config
 
@@ -106,6 +107,16 @@ def test_simulator_that_looks_its_index_up_is_still_evaluated(caplog: pytest.Log
     result = run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.Listed", {}, 4), 3, 0)
     assert len(result.reward) == 3
     assert caplog.text.count("so they all get 0") == 1
+
+
+class ListedOnReset(Matching):
+    def reset(self, **options: Any) -> Any:
+        return [super().reset(**options)][self.config.vector_index]
+
+
+def test_later_failure_to_look_the_index_up_names_it() -> None:
+    with pytest.raises(ConfigurationError, match=r"IndexError.*vector_index, take a remainder"):
+        run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.ListedOnReset", {}, 4), 3, 0)
 
 
 def test_training_in_the_main_process_skips_the_reserved_indices() -> None:

@@ -43,7 +43,7 @@ def test_the_rival_and_the_verdict_follow_the_team_return() -> None:
 
 def test_a_fixed_team_is_compared_per_agent() -> None:
     verdict = comparison_of(trained=[4, 2, np.nan], rule=[1, np.nan, 1]).verdict
-    assert (verdict.lead, verdict.unit) == (2, "per episode")
+    assert (verdict.lead, verdict.unit) == (2, "per agent and episode")
 
 
 def test_a_benchmark_ranks_by_the_team_return(tmp_path: Path) -> None:

@@ -166,6 +166,7 @@ class ForeignFactory:
         for_spaces = KEPT_FOR_SPACES if capacity else placements[first % len(placements)]
         create = partial(factory._make_instance, placements, for_spaces)
         recipe = Recipe(self.path, create, self.max_episode_length, isolated)
+        recipe.has_reserved_indices = placements[0].vector_index in RESERVED and self.takes_indices
         return InstancePool(recipe, self.process_timeout, capacity)
 
     def _make_instance(
@@ -177,7 +178,7 @@ class ForeignFactory:
                 return self.make()
         except ConfigurationError as error:
             is_reserved = placement.vector_index in RESERVED and self.takes_indices
-            if not (is_reserved and isinstance(error.__cause__, LookupError)):
+            if not (is_reserved and isinstance(error.__cause__, LookupError | FileNotFoundError)):
                 raise
         with placed(Placement()):  # as in earlier releases, for a simulator that looks its index up
             env = self.make()

@@ -22,6 +22,7 @@ from camac_dra.environment.foreign.checked import (
 )
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
+from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.seeding import preserved, seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.states import StateReader
@@ -42,6 +43,7 @@ class Recipe:
         isolated: whether the process's random generators are seeded for each step.
         spaces: those of the first instance, once it exists.
         generators: those that all instances in this process share, once one exists.
+        has_reserved_indices: whether the instances can read a ``vector_index`` from `RESERVED`.
     """
 
     name: str
@@ -50,6 +52,7 @@ class Recipe:
     isolated: bool
     spaces: CommonSpaces | None = None
     generators: list[Any] | None = field(default=None, repr=False)
+    has_reserved_indices: bool = False
 
     def randomness(self, seed: int | None, step: int) -> AbstractContextManager[None]:
         """Return the context for a step of the episode with ``seed``; step -1 is the construction."""
@@ -118,7 +121,7 @@ class Instance(CheckedEnvironment):
             with self._recipe.randomness(seed, 0):
                 super().reset(seed)
         except ConfigurationError as error:
-            _suggest_own_process(error, self._events_seen != Instance._events)
+            self._add_advice(error)
             raise
         self._count_event()
 
@@ -130,7 +133,7 @@ class Instance(CheckedEnvironment):
             with self._recipe.randomness(self.seed, self.steps + 1):
                 return super().step(actions)
         except ConfigurationError as error:
-            _suggest_own_process(error, self._events_seen != Instance._events)
+            self._add_advice(error)
             raise
         finally:
             self._events_seen = Instance._events
@@ -164,6 +167,15 @@ class Instance(CheckedEnvironment):
         except Exception as error:  # noqa: BLE001 (third-party code may raise anything)
             if self.seed is not None:
                 warn_once(f"{SETTING}: {call_failed(self.env, 'close', error)}")
+
+    def _add_advice(self, error: ConfigurationError) -> None:
+        """Extend the message of an exception from the simulator's ``reset`` or ``step``."""
+        _suggest_own_process(error, self._events_seen != Instance._events)
+        if self._recipe.has_reserved_indices and isinstance(error.__cause__, IndexError | FileNotFoundError):
+            error.args = (
+                f"{error}. If it looks up its vector_index, take a remainder: outside training, that index "
+                f"starts at {RESERVED.start}",
+            )
 
     def _count_event(self) -> None:
         Instance._events += 1

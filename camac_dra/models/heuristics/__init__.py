@@ -25,6 +25,11 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
+CUSTOM_AUCTION_CAVEAT = (
+    "The baselines bid as if the highest bid won. If your resolver prefers other ranks, they are weaker than "
+    "they could be, and a win against them says little."
+)
+
 _CLASSES: tuple[type[Heuristic], ...] = (
     RandomRequests,
     Greedy,
@@ -60,10 +65,7 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     """
     dynamics_type = dynamics_class(problem)
     if problem.has_custom_auction and dynamics_type.heuristics:
-        warn_once(
-            "environment.mechanism: the baselines bid as if the highest bid won. If your resolver prefers "
-            "other ranks, they are weaker than they could be"
-        )
+        warn_once(f"environment.mechanism: {CUSTOM_AUCTION_CAVEAT}")
     requests_amounts = dynamics_type.num_choices is None and not problem.has_auctions
     candidates = (
         *(_CLASSES if requests_amounts else (RandomRequests,)),

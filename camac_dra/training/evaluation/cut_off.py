@@ -29,7 +29,7 @@ class CutOff:
             return f"{count} stop at {limit}; the environment has shown no end of its own."
         remedy = "Raise it to the length of the longest episode"
         if self.own_length is not None:
-            remedy += f"; one of random play took {self.own_length:,} steps"
+            remedy += f"; one of random play took {self.own_length:,} steps, and others may take longer"
         return f"Cut off: {limit} ends {count} before the environment's own end. {remedy}. {_PART_OF_TASK}"
 
 

@@ -40,7 +40,7 @@ class Verdict:
     outcome: Outcome
     lead: float  # in ``unit``; negative if the rival is ahead
     interval: tuple[float, float] | None  # confidence interval of the lead; None with a single sample
-    unit: str  # "points" of the optimum, "per episode" without an optimum, or "in" and a metric's key
+    unit: str  # "points" of the optimum, "per episode", "per agent and episode", or "in" and a metric
     sample: str  # "week", "day", "period" or "episode"
     num_samples: int
     left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover

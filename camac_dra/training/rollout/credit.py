@@ -21,6 +21,7 @@ from camac_dra.training.rollout.held_rows import Columns, HeldRows
 from camac_dra.utils.config.validation import warn_once
 
 SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
+PROBATION_STEPS = 10  # after the first departure, in which an environment may show that it pays leavers
 _NO_STEP = -1
 
 # The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the held rows
@@ -80,7 +81,7 @@ class RewardCredit:
 
     If the environment pays agents that have left, all their unreleased actions are held until they return or
     the episode ends. RLlib and turn-based games forbid such payments, so there holding starts with the first
-    one. Elsewhere it lasts until an episode has shown that there are none.
+    one. Elsewhere the first leavers are held for `PROBATION_STEPS` too.
 
     An agent's own rewards from before its first action go to that action. Team rewards count from its first
     action to the end of the episode.
@@ -96,7 +97,7 @@ class RewardCredit:
         self._step_discount = gamma ** (1 / len(env.agent_ids)) if env.turn_based else gamma
         self._initial_weight = 0.0 if self._team_reward else 1.0
         self._pays_leavers = self._team_reward
-        self._may_pay_leavers = not env.discounts_own_moves
+        self._probation = 0 if env.discounts_own_moves else PROBATION_STEPS
         self._agents_leave = False  # whether a truncated episode has ever lacked one of its agents
         self.reset()
 
@@ -180,6 +181,8 @@ class RewardCredit:
         """Add a step's ``rewards`` (B, N) to the open actions, and discount the step."""
         accounts = self._accounts
         is_open = latest != _NO_STEP
+        if self._probation and accounts.left.any():
+            self._probation -= 1
         if (late := accounts.left & (rewards != 0.0)).any():
             self._start_holding_leavers(missed=late & ~is_open & (accounts.num_actions > 0))
         earned = accounts.early_rewards + accounts.weights * rewards
@@ -221,7 +224,6 @@ class RewardCredit:
             rows[_TERMINATED][_rows_of(latest, self._team_terminal(ending, acting))] = True
         if not self._turn_based:  # an absent agent's final observation is from when it was last seen
             rows[_DISCOUNTS][_rows_of(latest, ending & ~self._has_final_observation())] = self._gamma
-        self._may_pay_leavers &= not accounts.left[done].any()
         latest[done] = _NO_STEP
         for account in fields(accounts):
             getattr(accounts, account.name)[done] = 0
@@ -245,7 +247,7 @@ class RewardCredit:
         """Return the row (B, N) from which each agent's actions are held, or `_NO_STEP`."""
         accounts = self._accounts
         is_settled = present | (latest == _NO_STEP)
-        if not (self._pays_leavers or self._may_pay_leavers):
+        if not (self._pays_leavers or self._probation):
             is_settled |= accounts.left
         is_whole = accounts.left | (accounts.num_actions <= SHORT_TRAJECTORY)
         return np.where(is_settled, _NO_STEP, np.where(is_whole, first, latest))
@@ -292,7 +294,7 @@ class RewardCredit:
             "accounts": dict(vars(self._accounts)),
             "held_rows": dict(vars(self._held)),
             "pays_leavers": self._pays_leavers,
-            "may_pay_leavers": self._may_pay_leavers,
+            "probation": self._probation,
             "agents_leave": self._agents_leave,
         }
 
@@ -302,7 +304,7 @@ class RewardCredit:
         self._accounts = _Accounts(**state["accounts"])
         self._held = HeldRows(**state["held_rows"])
         self._pays_leavers = self._team_reward or state["pays_leavers"]
-        self._may_pay_leavers = state["may_pay_leavers"]
+        self._probation = state.get("probation", self._probation)
         self._agents_leave = state["agents_leave"]
 
 

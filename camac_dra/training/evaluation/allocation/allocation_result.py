@@ -71,6 +71,7 @@ class Comparison(ComparisonResult):
     audit: DataAudit = field(default_factory=DataAudit)
     has_plain_queues: bool = True  # advice on capacities, weights and queue limits fits no other scenario
     needs_trust: bool = False  # see `Verdict`
+    problem_caveats: Sequence[str] = field(default=(), kw_only=True)  # settings that limit the verdict
 
     @property
     def simple_rule(self) -> Row | None:
@@ -112,7 +113,7 @@ class Comparison(ComparisonResult):
         return {name: share for name, share in shares.items() if share >= MIN_CUT_OFF}
 
     def data_caveats(self) -> list[str]:
-        """Return the sentences on test data that were cut off, replayed or trained on."""
+        """Return the sentences on test data that were cut off, replayed or trained on, and on settings."""
         caveats = list(self.audit.caveats(trained=is_trained(next(iter(self.rows.values())))))
         if shares := self._cut_off_shares:
             affected = "every policy" if len(shares) == len(self.rows) else ", ".join(shares)
@@ -120,7 +121,7 @@ class Comparison(ComparisonResult):
                 f"Cut off: the episodes of {affected} end with up to {100 * max(shares.values()):.1f} % of "
                 "their data unplayed. Raise environment.max_episode_length."
             )
-        return caveats
+        return [*caveats, *self.problem_caveats]
 
     def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
         if (rival := self.simple_rule) is None:

@@ -13,7 +13,7 @@ from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
+from camac_dra.models.heuristics import CUSTOM_AUCTION_CAVEAT, Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
@@ -179,7 +179,18 @@ class AllocationTask(Task):
             audit=audit,
             has_plain_queues=dynamics_class(self.config.environment).has_patience,
             needs_trust=bool(find_code_settings(self.config)),
+            problem_caveats=self._problem_caveats(),
         )
+
+    def _problem_caveats(self) -> list[str]:
+        problem = self.config.environment
+        caveats = [CUSTOM_AUCTION_CAVEAT] * problem.has_custom_auction
+        if problem.score_metric is not None:
+            caveats.append(
+                f"Only {problem.score_metric} decides here, whereas agents learn from the rewards. To make "
+                "them pursue it, reward it."
+            )
+        return caveats
 
     def _evaluate_within(self, seconds: float, policy: RequestPolicy) -> EvaluationResult:
         with time_limit(seconds):
