@@ -390,7 +390,7 @@ class TrainingLoop:
 
     def _warn_if_cut_off(self, episodes: Sequence[Mapping[str, float]]) -> None:
         """Warn of the first iteration in which ``max_episode_length`` has ended episodes too early."""
-        if self._has_warned_of_cut_off:
+        if self._has_warned_of_cut_off or self.task.trains_on_excerpts:
             return
         with suppress(OutOfTimeError):
             if warning := self.task.describe_cut_off(episodes, "recent training episodes"):

@@ -43,6 +43,7 @@ class Task(ABC):
     config: Config
     curve_budget: ClassVar[CurveBudget] = THIRD_PARTY_BUDGET
     uses_champion: ClassVar[bool] = False
+    trains_on_excerpts: ClassVar[bool] = True  # whether training episodes may end before their data do
 
     def variant(self, config: Config) -> Self:
         """Return the same kind of task for ``config``, the validation or test variant of its own."""

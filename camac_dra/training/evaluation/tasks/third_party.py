@@ -33,6 +33,8 @@ if TYPE_CHECKING:
 class ThirdPartyTask(Task):
     """Agents maximise their returns in an RLlib, PettingZoo, Gymnasium or VMAS environment."""
 
+    trains_on_excerpts = False
+
     def make_env(self, num_envs: int, seed: int) -> TrainingView:
         """Return the factory's environment, with the observations and rewards that the learner needs."""
         from camac_dra.environment.foreign import ForeignFactory
