@@ -80,10 +80,13 @@ def array_samples(config):
     runner = ArrayEnvRunner(config=algorithm_config(config, team), worker_index=0)
     runner.module["shared"].compute_values = lambda batch: value(batch["obs"])
     steps = config.training.fragment_length
-    while True:
-        (episodes,) = runner.sample()
-        assert len(episodes) == NUM_ENVS * steps
-        yield runner.module, [episodes[0:steps], episodes[steps : len(episodes)]]
+    try:
+        while True:
+            (episodes,) = runner.sample()
+            assert len(episodes) == NUM_ENVS * steps
+            yield runner.module, [episodes[0:steps], episodes[steps : len(episodes)]]
+    finally:
+        runner.stop()
 
 
 def rllib_ppo(config):
@@ -143,6 +146,7 @@ def collect(fragments, steps):
             key = tuple(map(int, observation))
             assert key not in targets
             targets[key], indices[key] = target, index
+    fragments.close()
     return targets, indices, [plan for plan in PLANS if plan.time == plan.length]
 
 
