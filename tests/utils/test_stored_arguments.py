@@ -21,6 +21,7 @@ from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.config.config_loader import as_yaml, build_config, check_storable
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema.reading import read_value
+from camac_dra.utils.schema.yaml_format import dump_yaml
 from camac_dra.utils.shipping import option_digests
 
 OPTIONS = "environment.factory_options"
@@ -37,6 +38,21 @@ KEPT = [
     [float("nan"), float("inf"), -0.0, 1e22, b"\0"],
     [Path("data/007"), date(2019, 5, 1), datetime(2019, 5, 1, 2, 3, 4, 5, UTC), "2019-05-01"],
 ]
+
+
+def drawn_value(rng, depth=3):
+    """Return random containers, nested up to ``depth`` times, with parts of `KEPT` in them."""
+    if not depth or rng.random() < 0.3:
+        return KEPT[rng.integers(len(KEPT))]
+    parts = [drawn_value(rng, depth - 1) for _ in range(rng.integers(4))]
+    keyed = [((index, "a") if rng.random() < 0.5 else index, part) for index, part in enumerate(parts)]
+    return (parts, tuple(parts), dict(keyed), OrderedDict(keyed))[rng.integers(4)]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_drawn_value_is_read_as_it_was_written(seed):
+    data = {"value": drawn_value(np.random.default_rng(seed))}
+    assert repr(parse_yaml(dump_yaml(data), "here")) == repr(data)
 
 
 class Level(enum.IntEnum):
