@@ -191,7 +191,10 @@ class ForeignFactory:
     @property
     def takes_indices(self) -> bool:
         """Whether instances may read their `Placement`, so that no two open ones may have the same."""
-        return may_take_context(self._load(), self.options) and not self.batched
+        try:
+            return may_take_context(self._load(), self.options) and not self.batched
+        except ConfigurationError:  # `make` reports it, unless a subclass needs no path
+            return False
 
     @property
     def key(self) -> Hashable:

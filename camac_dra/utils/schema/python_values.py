@@ -32,7 +32,7 @@ KEY_TAGS = (*_COLLECTIONS, "!numpy")  # of the nodes other than scalars that may
 
 
 def stored_parts(value: Any) -> Iterable[tuple[Any, Any]] | None:
-    """Return the names and values of what is stored within ``value``, or None if YAML would change it.
+    """Return the names and values of the parts of ``value``, or None if YAML would change it.
 
     Subclasses, such as enums and named tuples, would lose their class, so only exact types count.
     """
