@@ -42,7 +42,7 @@ def with_spaces(name: str) -> str:
 def test_mixed_dict_action_is_learned(trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
     flags = (
         f"--training.trainer {trainer} --training.num_episodes 1280 --training.total_envs 32 "
-        "--model.hidden_sizes [32] --model.learning_rate 0.01 --model.gamma 0.1 "
+        "--model.hidden_sizes [32] --model.learning_rate 0.01 --model.gamma 0.1 --training.batch_size 256 "
         f"--environment.baselines [{MODULE}.perfect_placement]"
     )
     assert train(tmp_path, "Placement", flags) == 0
