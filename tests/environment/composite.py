@@ -35,7 +35,7 @@ SPACES: dict[str, list[spaces.Space]] = {
 
 
 class AnySpaces(MultiAgentEnv):
-    """Agents with the action spaces ``SPACES[config["spaces"]]``, who earn 1 in each step."""
+    """Agents with the action spaces ``SPACES[config["spaces"]]``; each earns 1 per step."""
 
     def __init__(self, config: Any) -> None:
         super().__init__()

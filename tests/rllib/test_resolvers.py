@@ -33,7 +33,7 @@ RANKINGS = np.array(list(permutations(range(4))))  # each from the highest bid d
 
 
 class Jobs(Dynamics):
-    """Four jobs, which see only who they are."""
+    """Four jobs, each of which observes only its one-hot id."""
 
     num_features = 4
 
