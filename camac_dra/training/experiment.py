@@ -158,7 +158,7 @@ class Experiment:
             stack.callback(self.algorithm.stop)
             startup_seconds = time.monotonic() - started
             with spread_over(self.algorithm, config):  # recognising a competitive game takes episodes
-                self.loop = TrainingLoop(config, self.algorithm, run, options.display)
+                self.loop = TrainingLoop(config, self.algorithm, run, options.display, options.address)
             self.loop.startup_seconds = startup_seconds
             stack.enter_context(reused_instances())
             self._session = stack.pop_all()

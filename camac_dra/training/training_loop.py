@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
@@ -45,8 +44,8 @@ from camac_dra.training.metrics import (
 )
 from camac_dra.training.persistence.rescoring import rescore_checkpoints
 from camac_dra.training.persistence.run_directory import RunDirectory
+from camac_dra.training.resume_command import resume_command, without_cluster
 from camac_dra.utils.cluster.work_time import WAITING_SHARE
-from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.config.validation import warn_once
@@ -66,9 +65,6 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
-_CLUSTER_OPTION = re.compile(
-    r" --(training\.)?(address|num_workers|min_workers|num_learners|num_gpus)[ =]\S+"
-)
 
 
 class Status(Enum):
@@ -101,15 +97,23 @@ class TrainingLoop:
     """
 
     def __init__(
-        self, config: Config, algorithm: TrainingAlgorithm, run: RunDirectory | None, display: Display
+        self,
+        config: Config,
+        algorithm: TrainingAlgorithm,
+        run: RunDirectory | None,
+        display: Display,
+        address: str | None = None,
     ) -> None:
+        """Prepare to train. ``address`` is that of the run's cluster, if it has one."""
         self.config = config
         self.task = task_for(config)
         self.algorithm = algorithm
         self.history = TrainingHistory()
         self.signal_number: int | None = None
         self.startup_seconds = 0.0
-        self.resume_command = "" if run is None else _resume_command(run, config)
+        self.resume_command = ""
+        if run is not None:
+            self.resume_command = resume_command(["resume", run.path, *trust_arguments(config)], address)
         self.measure: Callable[[], dict[str, Any]] | None = None
         self.on_iteration: Callable[[Row], None] = lambda row: None
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
@@ -535,12 +539,7 @@ class TrainingLoop:
         )
 
     def _cluster_error(self, error: ClusterError) -> ClusterError:
-        training = self.config.training
-        command = _CLUSTER_OPTION.sub("", self.resume_command)
-        command += " --num_workers 0" * bool(training.num_workers)
-        command += " --training.min_workers null" * bool(training.min_workers)
-        command += " --training.num_learners 0" * bool(training.num_learners)
-        command += " --num_gpus 0" * bool(training.num_gpus)
+        command = without_cluster(self.resume_command, self.config.training)
         return ClusterError(
             f"{error}. Training failed in iteration {self.history.iterations + 1}; "
             f"{self._describe_checkpoints()}. To resume on this machine alone: {command}"
@@ -556,7 +555,3 @@ class TrainingLoop:
 def spread_over(algorithm: TrainingAlgorithm, config: Config) -> AbstractContextManager[None]:
     """Return a block in which evaluations use the workers of ``algorithm``."""
     return spreading(config.training.num_workers, algorithm.workers)
-
-
-def _resume_command(run: RunDirectory, config: Config) -> str:
-    return module_command("camac_dra.run", "resume", run.path, *trust_arguments(config))
