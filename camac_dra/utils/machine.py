@@ -7,6 +7,7 @@ import importlib.metadata
 import math
 import os
 import platform
+import re
 import shlex
 import subprocess
 import sys
@@ -134,8 +135,15 @@ def provenance() -> dict[str, Any]:
 
 @cache
 def _package_versions() -> dict[str, str]:
-    """Return the version of each installed package. The result is cached because the lookup is slow."""
-    return {package.name: package.version for package in importlib.metadata.distributions()}
+    """Return the version of each installed package. Of several copies, Python imports the first on its path.
+
+    The result is cached because the lookup is slow.
+    """
+    first: dict[str, tuple[str, str]] = {}  # by normalised name, since releases spell theirs differently
+    for package in importlib.metadata.distributions():
+        if name := package.name:  # a failed uninstallation leaves an empty folder of metadata
+            first.setdefault(re.sub(r"[-_.]+", "-", name).lower(), (name, package.version))
+    return dict(first.values())
 
 
 @cache

@@ -89,3 +89,14 @@ def test_commit_of_returns_the_git_hash_with_a_dirty_suffix_for_uncommitted_chan
     assert commit_of(code) == f"{head}-dirty"
     monkeypatch.setenv("PATH", str(tmp_path))
     assert commit_of(code) is None, "no git"
+
+
+def test_provenance_names_the_copy_of_a_package_that_python_imports(tmp_path, monkeypatch):
+    for name, version in (("Twice.Installed", "1.0"), ("twice_installed", "2.0")):
+        metadata = tmp_path / version / f"twice_installed-{version}.dist-info"
+        metadata.mkdir(parents=True)
+        (metadata / "METADATA").write_text(f"Name: {name}\nVersion: {version}\n")
+        monkeypatch.syspath_prepend(metadata.parent)
+    monkeypatch.setattr(machine, "_package_versions", machine._package_versions.__wrapped__)
+    packages = machine.provenance()["packages"]
+    assert [version for name, version in packages.items() if "installed" in name.lower()] == ["2.0"]
