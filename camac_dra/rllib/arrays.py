@@ -14,7 +14,6 @@ from typing import Any, ClassVar, Self
 
 import numpy as np
 import torch
-from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.appo import APPO, APPOConfig
 from ray.rllib.algorithms.impala import IMPALA, IMPALAConfig
@@ -29,6 +28,7 @@ from camac_dra.rllib.critics import Inputs, critic_inputs
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, DISCOUNTS, MASK, TEAM, TRUNCATED, ArrayEpisodes
 from camac_dra.rllib.failures import raise_reported_errors
+from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_recurrent
@@ -136,7 +136,7 @@ class _Arrays(AlgorithmConfig):
                 )
 
 
-class _StopsOnErrors(Algorithm):
+class _StopsOnErrors(LazyLogFolder):
     """An algorithm that re-raises a remote env runner's error, rather than restarting the runner."""
 
     def setup(self, config: AlgorithmConfig) -> None:

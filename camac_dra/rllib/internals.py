@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 import torch
+from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.core.learner.learner import Learner
 from ray.rllib.core.learner.training_data import TrainingData
@@ -16,6 +17,24 @@ from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.policy.sample_batch import MultiAgentBatch
 from ray.tune import registry
+
+
+class LazyLogFolder(Algorithm):
+    """An algorithm that creates its folder in ``~/ray_results`` only when a program asks for ``logdir``.
+
+    RLlib has no setting for this folder, and writes nothing into it. Tune's trials keep their own folders.
+    """
+
+    def _setup_logdir(self) -> None:
+        if self._storage is not None:  # a trial
+            super()._setup_logdir()
+
+    @property
+    def logdir(self) -> str | None:
+        """The algorithm's folder; None while RLlib starts the env runners, which do not use it."""
+        if self._logdir is None and self.learner_group is not None:
+            super()._setup_logdir()
+        return self._logdir
 
 
 def custom_connectors(config: AlgorithmConfig) -> list[str]:

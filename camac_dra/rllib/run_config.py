@@ -18,6 +18,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
+from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import RepeatedBatches, WholeEpochs
 from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
 from camac_dra.rllib.modules import NetworkSpec
@@ -107,6 +108,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
 
     classes = _RECURRENT_CONFIG_CLASSES if model.recurrent_size else _CONFIG_CLASSES
     config: AlgorithmConfig = classes[training.algorithm]()
+    if not issubclass(config.algo_class, LazyLogFolder):  # one of RLlib's own algorithms
+        config.algo_class = with_mixin(LazyLogFolder, config.algo_class)
     environment = NumberedEnvironment if config.env_runner_cls is None else RunEnvironment
     config.environment(environment, env_config={"run": run}, disable_env_checking=True)
     config.multi_agent(
