@@ -11,8 +11,8 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, path_option
+from camac_dra.utils.job_paths import persistent_output_path
 
 OPTIONS = {
     "--scenarios": option(

@@ -17,11 +17,11 @@ from camac_dra.cli.session import (
     resolve_checkpoint_and_config,
     uses_stored_config,
 )
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, json_bytes
+from camac_dra.utils.job_paths import persistent_output_path
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request

@@ -10,8 +10,8 @@ from camac_dra.cli.deploy import runtime_options
 from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import show_results, train_and_evaluate
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:

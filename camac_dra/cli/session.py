@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
 from camac_dra.training.persistence.stores import check_no_credentials, is_url, working_copy
-from camac_dra.utils.cluster.ray_settings import job_address, persistent_output_path
+from camac_dra.utils.cluster.ray_settings import job_address
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:

@@ -15,11 +15,11 @@ from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.job_paths import persistent_output_path
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request

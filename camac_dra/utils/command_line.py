@@ -23,6 +23,7 @@ from camac_dra.migrations.settings import filter_retired_overrides
 from camac_dra.utils import shell
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
@@ -68,6 +69,23 @@ def option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
 def path_option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
     """Declare an argument that takes a file or folder path; ``~`` expands to the home folder."""
     return option(metavar, summary, type=os.path.expanduser, **more)
+
+
+def output_option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
+    """Declare a `path_option` that is written to. The path, or its default, outlives a Ray job."""
+    return path_option(metavar, summary, action=_OutputPath, **more)
+
+
+class _OutputPath(argparse.Action):
+    """Stores the `persistent_output_path` of an option's value or default."""
+
+    def __init__(self, *args: Any, default: str | None = None, **keywords: Any) -> None:
+        super().__init__(*args, default=default and persistent_output_path(default), **keywords)
+
+    def __call__(
+        self, parser: argparse.ArgumentParser, args: argparse.Namespace, path: Any, name: str | None = None
+    ) -> None:
+        setattr(args, self.dest, path and persistent_output_path(path))
 
 
 def flag(summary: str) -> dict[str, Any]:

@@ -22,8 +22,8 @@ from camac_dra.holding.policy import WAIT_COST, check_wait_cost
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.signals import HANGUP, handling
 
 _NAP = 0.1  # seconds between checks for a stop request

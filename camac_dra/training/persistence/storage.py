@@ -29,11 +29,11 @@ from camac_dra.training.persistence.run_directory import (
     recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
-from camac_dra.utils.cluster.ray_settings import persistent_output_path
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, replaced

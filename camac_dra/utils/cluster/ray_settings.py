@@ -6,7 +6,6 @@ authentication token.
 
 from __future__ import annotations
 
-import json
 import logging
 import os
 import secrets
@@ -19,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.cluster import ray_internals
+from camac_dra.utils.job_paths import job_environment
 from camac_dra.utils.shipping import packed
 
 _log = logging.getLogger(__name__)
@@ -30,7 +30,6 @@ ENVIRONMENT_DEFAULTS = {
     # Ray warns at four times this many processes; by default, 8 agents on 2 cores are enough for that.
     "RAY_worker_maximum_startup_concurrency": str(max(os.cpu_count() or 1, 8)),
 }
-JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
 TOKEN = "RAY_AUTH_TOKEN"
 TOKEN_PATH = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = Path(".ray") / "auth_token"  # in the home folder, where Ray looks for it
@@ -108,7 +107,7 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
         ray_internals.limited_connection_attempts(),
     ):
         shipped = {"py_modules": modules, "excludes": ["*.pyc"]}  # nodes can reuse Numba's cache
-        job = _job_environment() or {}
+        job = job_environment() or {}
         # Ray refuses a field that both a job and its driver set.
         ray.init(
             address=address, runtime_env={k: v for k, v in shipped.items() if k not in job}, **QUIET_OPTIONS
@@ -127,24 +126,9 @@ def is_cluster_node() -> bool:
     return bool(node_ids)
 
 
-def _job_environment() -> dict[str, Any] | None:
-    """Return the runtime environment of the current Ray job (``ray job submit``, RayJob), or None."""
-    text = os.environ.get(JOB_CONFIG_VARIABLE)
-    return None if text is None else json.loads(text).get("runtime_env") or {}
-
-
 def job_address() -> str | None:
     """Return the address of the cluster if this process runs as a Ray job, and None otherwise."""
-    return None if _job_environment() is None else os.environ.get("RAY_ADDRESS", "auto")
-
-
-def persistent_output_path(path: str) -> str:
-    """Return a version of ``path`` at which output files are kept after a Ray job ends.
-
-    A Ray job's working directory is temporary. Inside such a job, a relative ``path`` is therefore resolved
-    against the home folder. Outside a job, ``path`` is returned unchanged.
-    """
-    return str(Path.home() / path) if "working_dir" in (_job_environment() or {}) else path
+    return None if job_environment() is None else os.environ.get("RAY_ADDRESS", "auto")
 
 
 def pinned_actor_options(node_id: str | None = None) -> dict[str, Any]:
@@ -184,4 +168,4 @@ def unresponsive_nodes() -> set[str]:
 def has_token() -> bool:
     """Return whether the user has a Ray token."""
     from_environment = os.environ.get(TOKEN) or os.environ.get(TOKEN_PATH)
-    return bool(from_environment) or (Path.home() / TOKEN_FILE).is_file()
+    return bool(from_environment) or os.path.isfile(os.path.expanduser("~" / TOKEN_FILE))

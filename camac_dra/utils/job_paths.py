@@ -1,0 +1,53 @@
+"""The meaning of a relative path in a Ray job (``ray job submit``, RayJob).
+
+A job with a working directory runs in a temporary copy of the uploaded folder. Its outputs therefore go below
+the home folder, where later jobs find them. In any other process, paths are left as they are.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+from pathlib import Path
+from typing import Any
+
+JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
+
+logger = logging.getLogger(__name__)
+
+
+def job_environment() -> dict[str, Any] | None:
+    """Return the runtime environment of the current Ray job, or None outside a job."""
+    text = os.environ.get(JOB_CONFIG_VARIABLE)
+    return None if text is None else json.loads(text).get("runtime_env") or {}
+
+
+def is_temporary(path: str | os.PathLike[str]) -> bool:
+    """Return whether ``path`` is relative to a job's temporary folder. A URL is not."""
+    is_relative = not os.path.isabs(path) and "://" not in os.fspath(path)
+    return is_relative and "working_dir" in (job_environment() or {})
+
+
+def persistent_output_path(path: str) -> str:
+    """Return where to write ``path``, so that it outlives a job."""
+    return str(Path.home() / path) if is_temporary(path) else path
+
+
+def runs_folder() -> Path:
+    """Return the folder for outputs whose location the user has not chosen."""
+    return Path(persistent_output_path("runs"))
+
+
+def find_earlier_output(path: str) -> str:
+    """Return where to read a run or checkpoint, which an earlier job wrote or this job uploaded.
+
+    If both exist, the earlier job's is used, with a warning: the uploaded one is usually an old download.
+    """
+    persistent = persistent_output_path(path)
+    if not os.path.exists(path):
+        return persistent
+    if not os.path.exists(persistent) or os.path.samefile(path, persistent):
+        return path
+    logger.warning("Using %s, not the uploaded %s. To use the uploaded one, rename it", persistent, path)
+    return persistent
