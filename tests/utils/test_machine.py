@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from camac_dra import __version__
+from camac_dra.utils import machine
 from camac_dra.utils.machine import commit_of, made_by, provenance
 
 
