@@ -311,7 +311,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
     """Parse a checkpoint's configuration text, or raise ``CheckpointError``.
 
-    Validating the result imports none of the code that it names.
+    Validate the result with `stored_config`, since `build_config` imports code that it names.
     """
     if len(text) > MAX_CONFIG_BYTES:
         raise CheckpointError(f"{name}: {CONFIG} must be at most {MAX_CONFIG_BYTES} bytes, got {len(text)}")

@@ -1,12 +1,11 @@
 """Loads trained policies for inference, without Ray or other training dependencies.
 
-A policy can be loaded for its training environment or for a compatible one. This module also decides whether
-code referenced by a checkpoint is trusted enough to import.
+A policy can be loaded for its training environment or for a compatible one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -36,17 +35,16 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
-from camac_dra.utils.config.code_settings import find_code_settings
+from camac_dra.utils.config.code_settings import Trust, is_within, stored_config, untrusted_code
 from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import build_config, import_callable, with_placeholders
-from camac_dra.utils.config.validation import plain
+from camac_dra.utils.config.config_loader import import_callable, with_placeholders
+from camac_dra.utils.config.validation import plain, plain_settings
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.imports import HOW_TO_TRUST
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import MOST_LIKELY
-
-Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
 
 
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
@@ -58,7 +56,7 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     ``builtin:NAME`` loads agents that come with the package.
 
     No code in the files is executed. If a checkpoint names a model class, that class is imported only if
-    ``trust`` allows the import.
+    ``trust`` allows the import. So is the code of the environment in the policy's ``config``.
 
     Raises:
         CheckpointError: the path is missing, corrupt or unrecognised, or the model does not output actions.
@@ -328,14 +326,9 @@ def saved_config(
 ) -> Config:
     """Return the configuration stored in a checkpoint, with overrides applied.
 
-    A stored setting may hold an import path, and importing it would run code. Such a setting is accepted only
-    if one of these conditions holds:
-
-    - ``trust`` is True.
-    - The user supplied the setting in ``overrides``.
-    - ``trust`` is a configuration that has the same value for the setting.
-    - The code is a model class that is already imported.
-    - The setting or its section is listed in ``unused``, meaning that the caller will not import the code.
+    No code that it names is imported here. All of it must be trusted (see `untrusted_code`), except a model
+    class that is already imported, and the settings or sections that the caller lists as ``unused``. Those
+    cannot be imported from the result unless they are trusted.
 
     Raises:
         CheckpointError: the configuration is not a mapping, or names untrusted code.
@@ -348,10 +341,28 @@ def saved_config(
     if trust is not True and isinstance(training := settings.get("training"), dict):
         # A stranger's checkpoint must not switch off the check.
         training["check_memory"] = trust.training.check_memory if isinstance(trust, Config) else True
-    config = build_config(settings, overrides)
-    imported = ("model",) if "." in config.model.type and find_model_class(config.model.type) else ()
-    check_code_is_trusted(config, name, trust, (*(overrides or ()), *unused, *imported))
+    config = stored_config(settings, overrides, trust)
+    untrusted = untrusted_code(config, overrides, trust)
+    if "." in config.model.type and find_model_class(config.model.type):
+        config = config.with_value("model.type", str(config.model.type))
+        unused = (*unused, "model.type", "model.options")
+    needed = {path: code for path, code in untrusted.items() if not any(is_within(path, s) for s in unused)}
+    if needed:
+        raise CheckpointError(f"{name}: {_refusal(needed)}")
     return config
+
+
+def _refusal(untrusted: Mapping[str, Any]) -> str:
+    """Return the message that lists a checkpoint's untrusted code, and the ways to allow it."""
+    code = {path: plain_settings(value, path) for path, value in untrusted.items()}
+    flags = " ".join(
+        f"--{path} {shell.quote(inline_yaml(value, exact=True))}" for path, value in code.items()
+    )
+    listing = ", ".join(f"{path} {value!r}" for path, value in code.items())
+    return (
+        "the checkpoint is not trusted, so it was not loaded. Its configuration names code that would be "
+        f"imported and run: {listing}. To allow only this code, pass {flags}. {HOW_TO_TRUST}"
+    )
 
 
 def changed_overrides(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
@@ -366,36 +377,3 @@ def _value_at(data: Any, path: str) -> Any:
     for name in path.split("."):
         data = data.get(name) if isinstance(data, dict) else None
     return data
-
-
-# Code that a checkpoint names
-
-
-def check_code_is_trusted(config: Config, source: str, trust: Trust, exempt: Iterable[str]) -> None:
-    """Raise an error if a checkpoint's configuration refers to untrusted code.
-
-    The settings in ``exempt`` are not checked. A setting should be exempt if the user supplied its value, or
-    if the code that it names will never be imported.
-
-    Raises:
-        CheckpointError: untrusted code was found. The message lists the code and explains how to allow it.
-    """
-    if trust is True:
-        return
-    trusted = find_code_settings(trust) if isinstance(trust, Config) else {}
-    untrusted = {
-        name: value
-        for name, value in find_code_settings(config).items()
-        if plain(trusted.get(name)) != plain(value)
-        and not any(f"{name}.".startswith(f"{other}.") for other in exempt)
-    }
-    if untrusted:
-        flags = " ".join(
-            f"--{name} {shell.quote(inline_yaml(value, exact=True))}" for name, value in untrusted.items()
-        )
-        listing = ", ".join(f"{name} {value!r}" for name, value in untrusted.items())
-        raise CheckpointError(
-            f"{source}: the checkpoint is not trusted, so it was not loaded. Its configuration "
-            f"names code that would be imported and run: {listing}. To allow only this code, pass {flags}. "
-            "To trust the whole checkpoint, pass --trust (in Python: trust=True)"
-        )

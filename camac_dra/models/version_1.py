@@ -22,7 +22,8 @@ from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
 from camac_dra.models.files import reporting_corruption
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.utils.config.code_settings import stored_config
+from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
@@ -58,7 +59,7 @@ def migrate_parts(
     team: PolicyMapping = old_parts["team"]
     with reporting_corruption(name), reporting_inexact_migration(name):
         current_settings, retired = legacy.drop_retired_settings(settings, to_act=not old_parts["state"])
-        config = build_config(current_settings)
+        config = stored_config(current_settings)
         team = _with_policies(team, config)
         observed = None
         if (trained := config.environment).factory is None:

@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from camac_dra.utils.config.code_settings import CODE_SETTINGS, find_code_settings
+from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, inlined_schema
 

@@ -39,6 +39,7 @@ from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import ConfigurationError, check_integer
+from camac_dra.utils.imports import check_importable
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
@@ -68,7 +69,7 @@ class ForeignFactory:
 
     ``path`` is a Gymnasium id, or the dotted path of the callable that creates the third-party environment.
     It is imported in the process that creates the environments, so it must be importable in every worker,
-    including remote env runners. The path must come from the user's own configuration.
+    including remote env runners.
 
     A callable that requires the argument ``num_envs`` is called once, and must return a VMAS batch. One that
     creates RLlib's ``MultiAgentEnv`` gets the option ``config`` as an ``EnvContext``.
@@ -238,6 +239,7 @@ class ForeignFactory:
 
     def _load(self) -> Callable[..., Any]:
         if re.fullmatch(GYMNASIUM_ID, self.path):
+            check_importable(self.path, SETTING)  # Gymnasium imports the id's module and its entry point
             module = _REGISTERED_BY.get(self.path.partition("-")[0])
             name = self.path if module is None else f"{module}:{self.path}"
             return lambda **options: gymnasium.make(name, **options)

@@ -127,6 +127,7 @@ def audit_episodes(
         return audit
     if not _code_names(training.environment) <= _code_names(trusted or problem):
         return replace(audit, num_trained_on=None if batches else 0)
+    training = training.with_value("environment.dynamics.kind", str(training.environment.dynamics.kind))
     try:
         if batches:
             return replace(audit, num_trained_on=_count_trained_on(played, training, run))

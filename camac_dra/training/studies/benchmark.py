@@ -51,6 +51,7 @@ from camac_dra.utils.file_handler import (
     json_bytes,
     writable_directory,
 )
+from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipping import data_files
@@ -225,8 +226,8 @@ def execute_runs(
     for run in runs:
         if (run.path / CONFIG).exists():
             text = (run.path / CONFIG).read_text(encoding="utf-8")
-            unchecked = {"training.check_memory": False}  # nothing is imported or built
-            both = saved_config(text, str(run.path / CONFIG), unchecked, trust=True), run.config
+            unchecked = {"training.check_memory": False}  # nothing is built
+            both = saved_config(text, str(run.path / CONFIG), unchecked, unused=CODE_SETTINGS), run.config
             check_same_settings(
                 run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both)
             )

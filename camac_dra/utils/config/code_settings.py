@@ -1,4 +1,4 @@
-"""The settings through which a configuration can refer to user code."""
+"""Finds the code that a configuration names, and decides which of a stored run's code is trusted."""
 
 from __future__ import annotations
 
@@ -8,25 +8,75 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.config_loader import import_path
-from camac_dra.utils.schema import Config
+from camac_dra.utils.config.config_loader import build_config, import_path
+from camac_dra.utils.config.validation import plain
+from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName, importing_only
+from camac_dra.utils.schema import TWO_NAMES, Config
 
-# Every setting that can name code by dotted path, mapped to the settings that hold the options for that code.
-# The options matter because the code may import paths given in them.
-CODE_SETTINGS: dict[str, tuple[str, ...]] = {
-    "environment.factory": (
-        "environment.factory_options",
-        "environment.validation_options",
-        "environment.test_options",
-    ),
-    "environment.baselines": (),
-    "environment.reward_fn": (),
-    "environment.mechanism": (),
-    "coordination.conflict_resolver": (),
-    "environment.dynamics.kind": ("environment.dynamics.options",),
-    "model.type": ("model.options",),
-    "model.body": (),
-}
+Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
+
+
+def stored_config(
+    settings: Mapping[str, Any], overrides: Mapping[str, Any] | None = None, trust: Trust = False
+) -> Config:
+    """Validate a run's stored settings, with the user's overrides applied, and import no code that they name.
+
+    In the result, each name in `untrusted_code` is an `UntrustedName`, and so is one with untrusted options.
+
+    Raises:
+        ConfigurationError: a setting is invalid.
+    """
+    with importing_only(iter_strings(overrides)):
+        config = build_config(settings, overrides)
+    untrusted = untrusted_code(config, overrides, trust)
+    for path, companions in CODE_SETTINGS.items():
+        if untrusted.keys() & {path, *companions}:
+            value = config.value_at(path)
+            marked = [*map(UntrustedName, value)] if isinstance(value, list) else UntrustedName(value)
+            config = config.with_value(path, marked)
+    return config
+
+
+def untrusted_code(config: Config, overrides: Mapping[str, Any] | None, trust: Trust) -> dict[str, Any]:
+    """Return the `find_code_settings` of a stored configuration that the user has not vouched for.
+
+    A setting is trusted if one of these conditions holds:
+
+    - ``trust`` is True.
+    - ``trust`` is a configuration that has the same value for the setting, and is trusted with it itself.
+    - The value comes from ``overrides``.
+    - The value is a function rather than a name, so there is nothing to import.
+    """
+    if trust is True:
+        return {}
+    trusted = _importable_code(trust) if isinstance(trust, Config) else {}
+    return {
+        path: value
+        for path, value in find_code_settings(config).items()
+        if plain(trusted.get(path)) != plain(value)
+        and not _is_supplied(path, value, overrides or {})
+        and not callable(config.value_at(path))
+    }
+
+
+def _importable_code(config: Config) -> dict[str, Any]:
+    code = find_code_settings(config)
+    for path, companions in CODE_SETTINGS.items():
+        if any(isinstance(name, UntrustedName) for name in iter_strings(code.get(path))):
+            code = {other: value for other, value in code.items() if other not in (path, *companions)}
+    return code
+
+
+def _is_supplied(path: str, value: Any, overrides: Mapping[str, Any]) -> bool:
+    """Return whether the overrides of a setting, or of a section around it, hold every name in its value."""
+    paths = next((pair for pair in TWO_NAMES if path in pair), (path,))
+    supplied = [given for name, given in overrides.items() if any(is_within(own, name) for own in paths)]
+    return set(iter_strings(value)) <= set(iter_strings(supplied))
+
+
+def is_within(path: str, section: str) -> bool:
+    """Return whether the setting at ``path`` is ``section`` or a part of it."""
+    return f"{path}.".startswith(f"{section}.")
 
 
 def find_code_settings(config: Config) -> dict[str, Any]:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import copy
-import importlib
 import os
 from collections.abc import Callable, Mapping
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from types import ModuleType
@@ -32,6 +30,7 @@ from camac_dra.utils.config.validation import (
     warn_once,
 )
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.imports import check_importable, import_object, is_at_path
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
@@ -423,9 +422,8 @@ def import_path(function: Callable[..., Any]) -> str:
         return function.saved
     module = getattr(function, "__module__", None) or "?"
     name = getattr(function, "__qualname__", type(function).__qualname__)
-    with suppress(ImportError, AttributeError):
-        if module != "__main__" and _resolve(f"{module}.{name}") is function:
-            return f"{module}.{name}"
+    if module != "__main__" and is_at_path(function, f"{module}.{name}"):
+        return f"{module}.{name}"
     return f"{UNIMPORTABLE}{module}.{name}"
 
 
@@ -449,16 +447,16 @@ class ScriptPath(str):
 def import_callable(path: str, setting: str) -> Callable[..., Any]:
     """Return the callable at a dotted path such as ``my_package.my_module.my_function``.
 
-    This imports the module, so pass only paths from a trusted source.
-
     Raises:
+        CheckpointError: the path comes from a stored run, and is not trusted.
         ConfigurationError: the path does not lead to a callable, or importing the module fails. The message
             starts with ``setting``, the name of the setting that holds the path.
     """
     if isinstance(path, ScriptPath):
         return path.target
+    check_importable(path, setting)  # a refusal is not a failed import
     try:
-        resolved = _resolve(path)
+        resolved = import_object(path, setting)
     except Exception as error:  # importing third-party code can raise anything, even SyntaxError
         if path.startswith(SCRIPT):
             raise ConfigurationError(
@@ -480,18 +478,3 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(resolved).__name__}")
     result: Callable[..., Any] = resolved
     return result
-
-
-def _resolve(path: str) -> Any:
-    """Return the object at a dotted path: a module, a name in a module, or a name in a class."""
-    parent, _, name = path.rpartition(".")
-    try:
-        owner = importlib.import_module(parent)
-    except ModuleNotFoundError:
-        with suppress(ImportError, AttributeError, ValueError):
-            if isinstance(outer := _resolve(parent), type):
-                return getattr(outer, name)
-        raise
-    with suppress(ImportError):  # unless the whole path is a module
-        importlib.import_module(path)
-    return getattr(owner, name)

@@ -23,6 +23,7 @@ from camac_dra.migrations.settings import migrate
 from camac_dra.utils.config.config_file import Origin
 from camac_dra.utils.config.requirements import check_requirements, estimate_episode
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
+from camac_dra.utils.imports import UntrustedName
 from camac_dra.utils.schema import Config, ContradictionError, Section
 from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
 from camac_dra.utils.schema.catalog import (
@@ -127,6 +128,8 @@ def plain(value: Any) -> Any:
         return [plain(entry) for entry in value]
     if isinstance(value, np.ndarray | np.generic):
         return value.tolist()
+    if isinstance(value, UntrustedName):
+        return str(value)
     return os.fspath(value) if isinstance(value, os.PathLike) else value
 
 

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from pkgutil import resolve_name
 from typing import Any
 
 from pydantic import Field
 
+from camac_dra.utils.imports import import_object
 from camac_dra.utils.schema.base import Section, Text, setting
 
 
@@ -73,12 +73,12 @@ def built_in_base(scenario: type) -> str | None:
 
 
 def declared_traits(kind: str) -> ScenarioTraits | None:
-    """Import a scenario's class, which must be trusted code, and return its traits.
+    """Import a scenario's class, and return its traits.
 
-    The result is None if that fails. Building the environment then reports the cause.
+    The result is None if that fails or is refused. Building the environment then reports the cause.
     """
     try:
-        scenario = resolve_name(KINDS[kind].path if kind in KINDS else kind)
+        scenario = import_object(KINDS[kind].path if kind in KINDS else kind, "environment.dynamics.kind")
         return ScenarioTraits(
             kind=kind,
             extends=built_in_base(scenario),
@@ -90,7 +90,7 @@ def declared_traits(kind: str) -> ScenarioTraits | None:
 
 
 def pin_traits(settings: Any) -> None:
-    """Give stored settings the traits of their scenario, in place, so that validating them imports no code.
+    """Give stored settings the traits of their scenario, in place, so that its class is not consulted.
 
     A run that stored none was trained without any.
     """

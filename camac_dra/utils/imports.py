@@ -1,0 +1,103 @@
+"""Imports the code that settings name, and refuses names that come from an untrusted run.
+
+A name in a stored run is never imported while the run's settings are validated (`importing_only`). If the
+user does not trust it, it then stays an `UntrustedName` wherever the configuration goes.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from typing import Any
+
+from camac_dra.utils.errors import CheckpointError
+
+# Every setting that can name code, mapped to the settings that hold the options for that code. The options
+# matter because the code may import paths given in them. No other setting can import users' code.
+CODE_SETTINGS: dict[str, tuple[str, ...]] = {
+    "environment.factory": (
+        "environment.factory_options",
+        "environment.validation_options",
+        "environment.test_options",
+    ),
+    "environment.baselines": (),
+    "environment.reward_fn": (),
+    "environment.mechanism": (),
+    "coordination.conflict_resolver": (),
+    "environment.dynamics.kind": ("environment.dynamics.options",),
+    "model.type": ("model.options",),
+    "model.body": (),
+}
+HOW_TO_TRUST = "To trust the whole checkpoint, pass --trust (in Python: trust=True)"
+_PACKAGE = "camac_dra."
+
+_allowed_names: ContextVar[frozenset[str] | None] = ContextVar("allowed_names", default=None)
+
+
+class UntrustedName(str):
+    """The name of code in a stored run, which cannot be imported. It survives copying and pickling."""
+
+
+@contextmanager
+def importing_only(names: Iterable[str]) -> Iterator[None]:
+    """Refuse to import anything but ``names`` and this package's own code in the block."""
+    token = _allowed_names.set(frozenset(names))
+    try:
+        yield
+    finally:
+        _allowed_names.reset(token)
+
+
+def check_importable(name: str, setting: str) -> None:
+    """Check that the code called ``name`` may be imported. Call this before a library imports it.
+
+    ``setting`` is the setting that holds the name, or a command-line option such as ``--plant``.
+
+    Raises:
+        CheckpointError: the name comes from a stored run, and is not trusted.
+        LookupError: the setting is missing from `CODE_SETTINGS`, so nothing has checked its stored value.
+    """
+    is_marked = isinstance(name, UntrustedName)
+    if name.startswith(_PACKAGE) and not is_marked:
+        return
+    if setting not in CODE_SETTINGS and not setting.startswith("--"):
+        raise LookupError(f"{setting}: must be listed in CODE_SETTINGS before it can import {name!r}")
+    allowed = _allowed_names.get()
+    if is_marked or (allowed is not None and name not in allowed):
+        raise CheckpointError(
+            f"{setting}: {name!r} is needed here, but it or its options come from a checkpoint that is not "
+            f"trusted. {HOW_TO_TRUST}"
+        )
+
+
+def import_object(path: str, setting: str) -> Any:
+    """Return the module, or the name in a module or class, at a dotted path.
+
+    Raises the errors of `check_importable`, and whatever the import raises.
+    """
+    check_importable(path, setting)
+    return _resolve(path)
+
+
+def is_at_path(value: object, path: str) -> bool:
+    """Return whether ``path``, which names the module that defined ``value``, leads back to it."""
+    try:
+        return _resolve(path) is value
+    except (ImportError, AttributeError):
+        return False
+
+
+def _resolve(path: str) -> Any:
+    parent, _, name = path.rpartition(".")
+    try:
+        owner = importlib.import_module(parent)
+    except ModuleNotFoundError:
+        with suppress(ImportError, AttributeError, ValueError):
+            if isinstance(outer := _resolve(parent), type):
+                return getattr(outer, name)
+        raise
+    with suppress(ImportError):  # unless the whole path is a module
+        importlib.import_module(path)
+    return getattr(owner, name)
