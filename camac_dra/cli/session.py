@@ -14,6 +14,7 @@ from camac_dra.training.persistence.stores import check_no_credentials, is_url, 
 from camac_dra.utils.cluster.ray_settings import job_address
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
@@ -106,8 +107,7 @@ def resolve_checkpoint_and_config(
 
     config = load_config(overrides)
     if config.model.bidding is not None:
-        # Safe: nothing is imported or built here.
-        trained = saved_config(text, name, {"training.check_memory": False}, trust=True).model
+        trained = saved_config(text, name, {"training.check_memory": False}, unused=CODE_SETTINGS).model
         bidding = trained.bidding or "queue"
         if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
             config = load_config({**overrides, "model.bidding": bidding})

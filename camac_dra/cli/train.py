@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 from collections.abc import Callable
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
@@ -12,7 +13,7 @@ from camac_dra.cli import deploy
 from camac_dra.cli.data import DATA, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.order_flags import order_flags
-from camac_dra.cli.output import current_command, curves_command, format_command, print_location
+from camac_dra.cli.output import curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
@@ -67,6 +68,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         display = prepare_session(quiet=args.quiet)
         from camac_dra.training.experiment import Experiment, SessionOptions
         from camac_dra.training.persistence.storage import stored
+        from camac_dra.training.resume_command import resume_command
 
         request = deployment_request(args)
         options = SessionOptions(display, address=address)
@@ -78,7 +80,9 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             run = stack.enter_context(stored(config, args.storage))
             experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
             background = stack.enter_context(start_baselines(experiment.config, address))
-            experiment.loop.resume_command = current_command()  # the resume command would not upload
+            experiment.loop.resume_command = resume_command(
+                sys.argv[1:], address
+            )  # `resume` would not upload
             code = train_and_evaluate(experiment, display, background, request)
             url = run.url
     if address or args.storage:

@@ -29,8 +29,8 @@ from camac_dra.training.persistence.run_directory import (
     recorded_data,
 )
 from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
+from camac_dra.utils.config.code_settings import stored_config
 from camac_dra.utils.config.config_file import dump_yaml
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
@@ -164,7 +164,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
     Raise `ConfigurationError` if one of these settings cannot be changed when a run is resumed.
     """
     source = replaced(_saved_settings(run_dir), moved)
-    saved = build_config(source, {"training.check_memory": False})
+    saved = stored_config(source, {"training.check_memory": False})
     before = comparable_settings(saved, LOCATION_SETTINGS)
     now = comparable_settings(config, LOCATION_SETTINGS)
     for section, name in (("training", "agent_ids"), ("model", "convolution")):
