@@ -1,0 +1,88 @@
+"""One module imports the code that users name, and it refuses what is not trusted."""
+
+from __future__ import annotations
+
+import ast
+import copy
+import pickle
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.imports import UntrustedName, importing_only
+
+SETTING = "environment.reward_fn"
+# Functions that import or run what a string names: by their own name, and together with their owner's.
+IMPORTERS = {"import_module", "__import__", "resolve_name", "locate", "run_module", "run_path", "exec_module"}
+IMPORTERS |= {"entry_points", "from_checkpoint", "restore_from_path", "unsafe_load", "full_load"}
+QUALIFIED_IMPORTERS = {"eval", "exec", "gymnasium.make", "gymnasium.make_vec", "Tuner.restore"}
+# The files that call one, and why no stored name can reach the call unchecked.
+REASONS = {
+    "utils/imports.py": "checks the name",
+    "environment/foreign/factory.py": "calls check_importable first",
+    "training/studies/search.py": "Ray Tune's own state, of which the manual warns",
+    "utils/child_main.py": "a module of this package, which the parent process names",
+    "deployment/plants/guard_process.py": "a function of this package, which the parent process names",
+    **dict.fromkeys(
+        [
+            "coordination/__init__.py",
+            "deployment/runtime/deployment.py",
+            "environment/__init__.py",
+            "environment/observations/observer.py",
+            "migrations/names.py",
+            "models/__init__.py",
+            "training/__init__.py",
+            "training/algorithms/learner.py",
+            "training/online_learning.py",
+            "training/studies/benchmark.py",
+        ],
+        "the name comes from a table in this package",
+    ),
+}
+
+
+def dynamic_imports(source: str) -> Iterator[str]:
+    """Yield the functions in ``source`` that import a name other than a literal."""
+    if not any(f"{name}(" in source for name in IMPORTERS | QUALIFIED_IMPORTERS):  # parsing is slow
+        return
+    for call in ast.walk(ast.parse(source)):
+        if isinstance(call, ast.Call) and not (call.args and isinstance(call.args[0], ast.Constant)):
+            name = ast.unparse(call.func)
+            if name.rpartition(".")[2] in IMPORTERS or name in QUALIFIED_IMPORTERS:
+                yield name
+
+
+def test_no_other_file_imports_a_computed_name(root: Path) -> None:
+    package = root / "camac_dra"
+    found = {
+        file.relative_to(package).as_posix(): calls
+        for file in package.rglob("*.py")
+        if (calls := list(dynamic_imports(file.read_text("utf-8"))))
+    }
+    assert found.keys() == REASONS.keys(), "import users' code with camac_dra.utils.imports.import_object"
+    assert {file: calls for file, calls in found.items() if len(calls) > 1}.keys() == {"utils/imports.py"}
+
+
+def test_a_new_setting_imports_nothing_until_it_is_listed() -> None:
+    with pytest.raises(LookupError, match=r"training\.callback: must be listed in CODE_SETTINGS"):
+        import_callable("json.loads", "training.callback")
+
+
+def test_a_block_imports_only_the_given_names_and_the_packages_own() -> None:
+    with importing_only(["copy.copy"]):
+        assert import_callable("copy.copy", SETTING) is copy.copy
+        assert import_callable("camac_dra.utils.errors.CheckpointError", SETTING) is CheckpointError
+        with pytest.raises(CheckpointError, match="not trusted"):
+            import_callable("copy.deepcopy", SETTING)
+    assert import_callable("copy.deepcopy", SETTING) is copy.deepcopy
+
+
+@pytest.mark.parametrize("name", ["json.loads", "camac_dra.run.main", "CartPole-v1", "json:Game-v0"])
+def test_an_untrusted_name_is_refused_in_other_processes_too(name: str) -> None:
+    factory = pickle.loads(pickle.dumps(copy.deepcopy(ForeignFactory(UntrustedName(name)))))
+    with pytest.raises(CheckpointError, match=r"not trusted\. To trust the whole checkpoint, pass --trust"):
+        factory.make()
