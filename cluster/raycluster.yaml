@@ -7,13 +7,16 @@
 #   ray job submit --address http://127.0.0.1:8265 --working-dir . -- \
 #     python -m camac_dra.run --training.trainer rllib --num_workers 8 --storage s3://BUCKET/runs
 #
+# `--working-dir .` uploads the current folder with each job. For your own simulator, submit from its folder, and
+# add `--config FILE`. The packages that it imports must be in the image.
+#
 # Pod disks are ephemeral, so pass a URL to --storage, and give the head its credentials.
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
   name: camac-dra
 spec:
-  rayVersion: "2.60.0"
+  rayVersion: "2.60.0"  # without it, KubeRay's probes need wget, which the image lacks
   authOptions: {mode: token}
   enableInTreeAutoscaling: true
   headGroupSpec:

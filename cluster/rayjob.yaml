@@ -5,6 +5,9 @@
 #   kubectl logs -f -l job-name=camac-dra
 #
 # Results go to the volume claim camac-dra-runs, which outlives the cluster. A job that fails is retried, and resumes.
+#
+# A RayJob cannot see your machine's files. For your own simulator, publish a zip file of its folder, with the data
+# and the configuration, and name it in `runtimeEnvYAML`. Or upload the folder itself, as raycluster.yaml shows.
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -19,11 +22,13 @@ metadata:
   name: camac-dra
 spec:
   entrypoint: python -m camac_dra.run --config default --training.trainer rllib --num_workers 4 --storage /runs
+  # runtimeEnvYAML: |
+  #   working_dir: https://HOST/simulator-1.zip  # the entrypoint runs in it; for s3://, add boto3 to the image
   backoffLimit: 2
   shutdownAfterJobFinishes: true
   ttlSecondsAfterFinished: 60
   rayClusterSpec:
-    rayVersion: "2.60.0"
+    rayVersion: "2.60.0"  # without it, KubeRay's probes need wget, which the image lacks
     authOptions: {mode: token}
     headGroupSpec:
       rayStartParams: {num-cpus: "0"}  # reserve the head's cores for the learner

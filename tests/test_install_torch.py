@@ -272,13 +272,12 @@ def test_make_installs_torch_first_and_reinstalls_when_the_build_changes(tmp_pat
 @pytest.mark.slow
 @pytest.mark.parametrize(("platform", "build"), [("cpu", "cpu"), ("gpu", "gpu"), ("cu128", "gpu")])
 def test_docker_platform_argument_selects_the_torch_build(platform, build, tmp_path):
-    for name in ("python", "pip"):
-        (tmp_path / name).write_text('#!/bin/sh\necho "$@"\n')
-        (tmp_path / name).chmod(0o755)
+    (tmp_path / "python").write_text('#!/bin/sh\necho "$@"\n')
+    (tmp_path / "python").chmod(0o755)
     stage = (ROOT / "cluster" / "Dockerfile").read_text().replace("\\\n", "").partition("\nFROM ")[2]
-    script = "\n".join(re.findall(r"^RUN (.*)", stage, re.MULTILINE))
+    (script,) = re.findall(r"^RUN (.*install_torch.*)", stage, re.MULTILINE)
     variables = {"PATH": str(tmp_path)}
-    if "\nARG PLATFORM\n" in stage:  # Docker hides an argument from a stage that does not declare it
+    if "\nARG PLATFORM=" in stage:  # Docker hides an argument from a stage that does not declare it
         variables["PLATFORM"] = platform
     calls = subprocess.check_output(["/bin/sh", "-c", script], env=variables, text=True)
     assert calls.splitlines()[0] == f"install_torch.py --build {build}"

@@ -7,6 +7,7 @@ import shlex
 import subprocess
 import sys
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import yaml
@@ -16,6 +17,7 @@ from tests.cluster.nodes import ROOT, SETTINGS, eventually
 
 FOLDER = ROOT / "cluster"
 KUBERAY = ROOT.parent / "shared" / "data" / "kuberay"
+DOCKERFILE = (FOLDER / "Dockerfile").read_text().replace("\\\n", "")
 
 
 @pytest.mark.parametrize("name", ["local", "aws", "gcp"])
@@ -74,15 +76,69 @@ def test_kubernetes_api_server_accepts_the_manifest(name, kubernetes):
         kubernetes.kubectl(*apply, stdin=text.replace("rayVersion", "rayVersoin"))
 
 
+def instructions(kind: str) -> list[str]:
+    """Return the arguments of the Dockerfile's instructions of one kind, in order."""
+    return re.findall(rf"^{kind} (.*)", DOCKERFILE, re.MULTILINE)
+
+
+def shell(script: str, folder: Path, **variables: str) -> subprocess.CompletedProcess[str]:
+    """Run a script as Docker runs a step, with these variables only."""
+    command = ["/bin/sh", "-ec", script]
+    return subprocess.run(command, cwd=folder, env=variables, capture_output=True, text=True, timeout=240)
+
+
 def test_docker_image_matches_the_projects_ray_version_and_settings():
     locked = re.search(r"^ray\[.*==(\S+)$", (ROOT / "requirements.txt").read_text(), re.MULTILINE)[1]
-    image = (FOLDER / "Dockerfile").read_text()
-    assert f"FROM rayproject/ray:{locked}-" in image
-    assert dict(re.findall(r"(RAY_\w+)=(\w+)", image)) | {"RAY_AUTH_MODE": "token"} == SETTINGS
-    for sources in re.findall(r"^COPY \S+ (.+) \S+$", image, re.MULTILINE):
-        assert all((ROOT / source).exists() for source in sources.split())
+    assert dict(re.findall(r"(RAY_\w+)=(\w+)", DOCKERFILE)) | {"RAY_AUTH_MODE": "token"} == SETTINGS
     for name in ("rayjob", "raycluster"):
         assert f'rayVersion: "{locked}"' in (FOLDER / f"{name}.yaml").read_text()
+
+
+def test_docker_context_is_only_what_the_image_copies():
+    sources = [source for line in instructions("COPY") for source in line.split()[1:-1]]
+    assert [source for source in sources if not (ROOT / source).exists()] == []
+    patterns = re.findall(r"^[^#\n].*", (FOLDER / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
+    assert patterns == ["*", *(f"!{source}" for source in sources), "**/__pycache__"]
+
+
+def test_docker_image_runs_and_is_checked_as_the_user_that_the_manifests_name():
+    user, group = re.search(r"useradd .*--uid (\d+) --gid (\d+)", DOCKERFILE).groups()
+    assert instructions("USER") == [user]
+    assert DOCKERFILE.index("\nUSER ") < DOCKERFILE.rindex("\nRUN ")
+    assert f"runAsUser: {user}," in (FOLDER / "kubernetes-plant.yaml").read_text()
+    assert f"fsGroup: {group}}}" in (FOLDER / "rayjob.yaml").read_text()
+
+
+@pytest.mark.slow
+def test_docker_image_hides_the_packages_of_its_base_in_login_shells_too(tmp_path):
+    before_installing = DOCKERFILE.partition("\nCOPY ")[0]
+    steps = re.findall(r"^(ENV|RUN) (?!useradd)(.*)", before_installing, re.MULTILINE)
+    script = [f"export {text}" if kind == "ENV" else text for kind, text in steps]
+    print_paths = "command -v pip; python -c 'import site; print(*site.getsitepackages(), sep=chr(10))'"
+    log_in = "PATH=/usr/bin:/bin; . /etc/profile.d/camac-dra.sh"  # as Debian's /etc/profile does
+    script += [print_paths, log_in, print_paths]
+    relocated = re.sub(r"/opt\b|/etc/profile\.d", shlex.quote(str(tmp_path)), "\n".join(script))
+    result = shell(relocated, tmp_path, PATH=str(Path(sys.executable).parent))
+    assert result.returncode == 0, result.stderr
+    assert [path for path in result.stdout.splitlines() if not Path(path).is_relative_to(tmp_path)] == []
+
+
+@pytest.mark.slow
+def test_docker_build_ends_with_a_check_that_imports_both_trainers(tmp_path):
+    def check(**variables):
+        search_path = os.pathsep.join([str(tmp_path), str(ROOT)])
+        programs = str(Path(sys.executable).parent)
+        return shell(instructions("RUN")[-1], tmp_path, PATH=programs, PYTHONPATH=search_path, **variables)
+
+    sound = check(PYTHONPROFILEIMPORTTIME="1")
+    assert sound.returncode == 0, sound.stderr[-2000:]
+    imported = set(re.findall(r"\| +(\S+)$", sound.stderr, re.MULTILINE))
+    assert {"camac_dra.training.training_loop", "camac_dra.rllib.runs", "ray.rllib"} <= imported
+
+    (tmp_path / "torch.py").write_text("raise AttributeError('a broken dependency')")
+    broken = check()
+    assert broken.returncode == 1
+    assert "a broken dependency" in broken.stderr
 
 
 def test_rayjob_entry_point_is_a_valid_command(monkeypatch):
