@@ -50,6 +50,7 @@ from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import atomic_write_text
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema.environment import OBJECTIVES
 
 CONFIG = Path(__file__).resolve().parents[1] / "rllib_configs" / "pareto.yaml"
@@ -327,7 +328,7 @@ def _parse_options() -> tuple[argparse.Namespace, dict[str, Any]]:
         help="Train for 64 episodes with 3 weight vectors, and skip the central planners.",
     )
     options, settings = parse_arguments(parser, sys.argv[1:])
-    options.output = options.output.expanduser()
+    options.output = Path(persistent_output_path(str(options.output.expanduser())))
     if options.quick:
         options.weights = min(options.weights, QUICK_WEIGHTS)
     return options, settings

@@ -27,7 +27,7 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.training.studies.search import BEST, RESULTS, Search, Trial, num_grid_points, read_space
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.command_line import SIZE, parse_arguments, path_option, run_command
+from camac_dra.utils.command_line import SIZE, output_option, parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
@@ -77,7 +77,7 @@ def _parser() -> argparse.ArgumentParser:
     )
     parser.add_argument(
         "--output",
-        **path_option("DIR", "Store the search in DIR (default: runs/search).", default="runs/search"),
+        **output_option("DIR", "Store the search in DIR (default: runs/search).", default="runs/search"),
     )
     parser.add_argument("--resume", action="store_true", help="Resume the search in DIR.")
     parser.add_argument(

@@ -2,8 +2,10 @@
 
 import json
 import re
+import shutil
 from contextlib import redirect_stdout
 from io import StringIO
+from unittest.mock import Mock
 
 import h5py
 import pytest
@@ -13,6 +15,7 @@ from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
@@ -133,6 +136,13 @@ def test_the_manuals_orders_are_done_when_the_longer_one_is(trained, ray_cluster
         command(*(trained[0] if word == "runs/NAME" else word for word in words))
         makespans = checked_makespans(tmp_path / "orders.csv", tmp_path / "schedule.csv")
         assert list(makespans[policy].values()) == [12 + 30]
+
+
+def test_ctrl_c_in_the_comparison_keeps_the_deployed_schedule(trained, ray_cluster, tmp_path, monkeypatch):
+    run = shutil.copytree(trained[0], tmp_path / "run", ignore=shutil.ignore_patterns("deployed*"))
+    monkeypatch.setattr(Experiment, "evaluate_against_baselines", Mock(side_effect=KeyboardInterrupt))
+    assert main(["resume", str(run), "--deploy"]) == 130
+    assert read_rows(run / "deployed/schedule.csv") == read_rows(trained[0] / "deployed/schedule.csv")
 
 
 def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, orders, monkeypatch):

@@ -11,8 +11,13 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, path_option
-from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.command_line import (
+    EXIT_FAILURE,
+    SETTINGS_HELP,
+    Command,
+    option,
+    output_option,
+)
 
 OPTIONS = {
     "--scenarios": option(
@@ -33,7 +38,7 @@ OPTIONS = {
         default=3,
     ),
     "--size": CONFIG["--size"],
-    "--output": path_option(
+    "--output": output_option(
         "DIR",
         "Write the runs and the report to this folder. The default is runs/benchmark.",
         default="runs/benchmark",
@@ -53,7 +58,7 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.studies.benchmark_report import NOTES, BenchmarkResults
     from camac_dra.utils.reporting.progress import WIDTH, show
 
-    folder = Path(persistent_output_path(args.output))
+    folder = Path(args.output)
     address = cluster_address(args)
     scenarios, algorithms, loggers = (
         list(dict.fromkeys(filter(None, text.split(","))))

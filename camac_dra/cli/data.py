@@ -9,7 +9,7 @@ from textwrap import fill
 from typing import Any
 
 from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
-from camac_dra.utils.command_line import path_option
+from camac_dra.utils.command_line import output_option, path_option
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -24,7 +24,7 @@ DATA = {
     **ORDER_FLAGS,
 }
 SCHEDULE = {
-    "--schedule": path_option(
+    "--schedule": output_option(
         "FILE.csv", "Write the job shop's schedules to this file, and a Gantt chart to FILE.svg."
     )
 }

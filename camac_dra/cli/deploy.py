@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 import argparse
+import hashlib
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -10,23 +14,31 @@ from camac_dra.cli import deploy_jobs
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.order_flags import order_flags
-from camac_dra.cli.output import current_command, curves_command, print_location
+from camac_dra.cli.output import current_command, curves_command, print_location, training_entry
 from camac_dra.cli.session import (
     cluster_address,
     prepare_session,
     resolve_checkpoint_and_config,
     uses_stored_config,
 )
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
+from camac_dra.utils.command_line import (
+    EXIT_SIGNAL_BASE,
+    SETTINGS_HELP,
+    Command,
+    flag,
+    option,
+    output_option,
+    path_option,
+)
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, json_bytes
-from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, is_stream, json_bytes
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
     from camac_dra.utils.shop import Schedule
 
@@ -96,7 +108,7 @@ OPTIONS = {
         "Let each agent keep learning while it is deployed. This option requires agents trained with "
         "model.bidding=forecast or slack."
     ),
-    "--log": path_option(
+    "--log": output_option(
         "DIR",
         "Write the decision log, TensorBoard events and updated agents to this folder. The default is a "
         "folder inside the checkpoint's run, or inside runs/.",
@@ -129,34 +141,23 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
-    from camac_dra.deployment.trial import compare_trial
-    from camac_dra.models.checkpoints import checkpoint_name
-    from camac_dra.training.evaluation.progress import comparison_progress
-    from camac_dra.utils.reporting.progress import show
+    from camac_dra.models.run_status import TrainingStatus, training_status
 
     config, request = _build_request(args, overrides)
-    log = Path(str(request.log_dir))
+    # Read this now, since a run that goes on may delete the checkpoint.
+    status = TrainingStatus(args.policy) if args.policy else training_status(Path(str(request.checkpoint)))
     print_data_notes(config, trains=False)
-    deployed = deploy(config, request, display.say)
-    print(deployed.text())
-    if deployed.schedule is not None:
-        print(save_schedule(deployed.schedule, request.rule, args.schedule or log / SCHEDULE_FILE))
-    elif args.schedule is not None:
-        print("Schedule:    not written, because the deployment ended before the shop was done")
-    metrics = {"checkpoint": checkpoint_name(request.checkpoint), **deployed.to_dict()}
-    if deployed.finished and deployed.grants:
-        title = "Comparing with frozen agents, baselines and the optimum over the same period"
-        with comparison_progress(display, title):
-            comparison = compare_trial(config, request, deployed.grants, current_command())
-        display.say("")
-        show(comparison.table())
-        metrics["comparison"] = comparison.to_dict()
-    elif config.training.report:
-        deployed.page(log.name, current_command(), as_yaml(config, changed_only=True)).write(
-            log / "report.html"
-        )
-    if args.json is not None:
-        atomic_write_bytes(args.json, json_bytes(metrics))
+    with _log_folder(args.log, config, request) as log:
+        request = replace(request, log_dir=log)
+        deployed = deploy(config, request, display.say)
+        print(deployed.text())
+        if deployed.schedule is not None:
+            path = args.schedule or log / SCHEDULE_FILE
+            save_schedule(deployed.schedule, status.name, path)
+            print(format_schedule_line(deployed.schedule, path))
+        elif args.schedule is not None:
+            print("Schedule:    not written, because the deployment ended before the shop was done")
+        _write_results(deployed, config, request, status.caveats, args.json, display)
     if config.training.report:
         print(f"Report:      {log / 'report.html'}")
     if deployed.learned is not None:
@@ -167,19 +168,71 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return deployment_exit_code(deployed)
 
 
+def _log_folder(chosen: str | None, config: Config, request: Request) -> AbstractContextManager[Path]:
+    """Return a block that provides the deployment's log folder.
+
+    Agents that learn or keep a history get the same folder whenever they are deployed on the same plant, so
+    that they resume from it. Other deployments get a new one.
+    """
+    from camac_dra.deployment.learning.store import weights_digest
+    from camac_dra.deployment.runtime.deploy import needs_history
+    from camac_dra.training.persistence.output_folders import results_folder, timestamped_folder
+
+    if chosen:
+        return nullcontext(Path(chosen))
+    checkpoint = None if request.checkpoint is None else Path(request.checkpoint)
+    if checkpoint is None or request.plant is None or not (request.learn or needs_history(config)):
+        return timestamped_folder(checkpoint, "deployed")
+    identity = f"{weights_digest(checkpoint)} {request.plant} {request.options.shadow}"
+    key = hashlib.sha256(identity.encode()).hexdigest()[:12]
+    return nullcontext(results_folder(checkpoint) / f"deployed_{key}")
+
+
+def _write_results(
+    deployed: Deployed,
+    config: Config,
+    request: Request,
+    caveats: Sequence[str],
+    json: str | None,
+    display: Display,
+) -> None:
+    """Write the JSON file and the report. A trial's comparison then replaces both, if it finishes."""
+    from camac_dra.deployment.trial import compare_trial
+    from camac_dra.models.checkpoints import checkpoint_name
+    from camac_dra.training.evaluation.progress import comparison_progress
+    from camac_dra.utils.reporting.progress import show
+
+    log = Path(str(request.log_dir))
+    metrics = {
+        "checkpoint": checkpoint_name(request.checkpoint),
+        **deployed.to_dict(),
+        **training_entry(caveats),
+    }
+    is_trial = deployed.finished and bool(deployed.grants)
+    if json is not None and not (is_trial and is_stream(json)):  # a stream gets one document
+        atomic_write_bytes(json, json_bytes(metrics))
+    if config.training.report:
+        page = deployed.page(log.name, current_command(), as_yaml(config, changed_only=True))
+        findings = [replace(finding, cautions=[*caveats, *finding.cautions]) for finding in page.findings]
+        replace(page, findings=findings).write(log / "report.html")
+    if not is_trial:
+        return
+    title = "Comparing with frozen agents, baselines and the optimum over the same period"
+    with comparison_progress(display, title):
+        comparison = compare_trial(config, request, deployed.grants, current_command())
+    display.say("")
+    show(comparison.table())
+    if json is not None:
+        atomic_write_bytes(json, json_bytes({**metrics, "comparison": comparison.to_dict()}))
+
+
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
     """Build the configuration and the deployment request from the options of the ``deploy`` command.
 
     The `Request` says how to run the deployment, such as which checkpoint to load and for how many steps.
     """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import (
-        Request,
-        log_folder,
-        needs_history,
-        persistent_log_folder,
-        refuse_allocation_options,
-    )
+    from camac_dra.deployment.runtime.deploy import Request, refuse_allocation_options
 
     chaos = ChaosSpec.parse(args.chaos)
     names = ("agents_per_actor", "quorum", "interval", "shadow")
@@ -198,10 +251,6 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     check_output_files(config, args.schedule, args.json)
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
-    log = args.log or log_folder(folder)
-    resumable = args.learn or needs_history(config)
-    if resumable and args.log is None and args.plant is not None and folder is not None:
-        log = persistent_log_folder(folder, args.plant, shadow=args.shadow)
     request = Request(
         checkpoint=folder,
         rule=args.policy,
@@ -210,7 +259,6 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         plant=args.plant,
         options=options,
         address=cluster_address(args),
-        log_dir=Path(persistent_output_path(str(log))),
         trust=args.trust,
         learn=args.learn,
         learning_rate=learning_rate,
@@ -231,13 +279,15 @@ def runtime_options(**values: Any) -> Options:
         raise ConfigurationError(f"--{error}") from None
 
 
-def save_schedule(schedule: Schedule, rule: str | None, path: StrPath) -> str:
-    """Write the schedule of deployed agents or of a ``rule``, and return a line of output about it."""
-    from camac_dra.models.acting import JointPolicy
+def save_schedule(schedule: Schedule, policy: str, path: StrPath) -> None:
+    """Write a deployment's schedule and its Gantt chart, under the name of its ``policy``."""
     from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 
-    policy = rule or JointPolicy.name
     write_schedules(path, {policy: [schedule]}, gantt_chart({policy: schedule}))
+
+
+def format_schedule_line(schedule: Schedule, path: StrPath) -> str:
+    """Return a line of output about a deployment's schedule, which is saved at ``path``."""
     outcome = ", ".join(f"{label} {text}" for label, text in schedule.outcome().items())
     return f"Schedule:    {path} ({schedule.shop.name}, {outcome})"
 

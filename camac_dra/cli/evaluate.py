@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from collections.abc import Sequence
 from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
@@ -10,14 +11,14 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.order_flags import order_flags
-from camac_dra.cli.output import current_command
+from camac_dra.cli.output import current_command, training_entry
 from camac_dra.cli.session import (
     cluster_address,
     prepare_session,
     resolve_checkpoint_and_config,
     uses_stored_config,
 )
-from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, path_option
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, output_option
 from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
 
@@ -51,11 +52,11 @@ OPTIONS = {
         type=int,
         dest="workers",
     ),
-    "--record": path_option(
+    "--record": output_option(
         "FILE.hdf5",
         "Also save the trained agents' observations and actions in all episodes to this HDF5 file.",
     ),
-    "--video": path_option(
+    "--video": output_option(
         "FILE.gif",
         "Also save one episode of an environment.factory that can render, as an animated GIF.",
     ),
@@ -94,7 +95,6 @@ def _save_schedules(result: ComparisonResult, path: str) -> None:
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)  # bad input gets only its error
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
-    from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.checkpoints import checkpoint_name
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
@@ -103,6 +103,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
+    from camac_dra.training.persistence.output_folders import timestamped_folder
     from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import make_display, show
 
@@ -116,10 +117,14 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy
+    training_caveats: Sequence[str] = ()
+    has_learned = False
     if args.policy is not None or folder is None:
         policy = make_heuristic(args.policy, config)
     else:
         policy = load_policy_for(folder, problem, trust=args.trust or config)
+        training_caveats = policy.caveats
+        has_learned = has_learned_online(folder)  # now, since a run that goes on may delete the checkpoint
         policy.action_mode = args.action_mode or policy.action_mode
         if args.video is not None:  # first, so that an environment that cannot render fails quickly
             atomic_write_bytes(args.video, task_for(config, probe=False).record_video(policy))
@@ -137,24 +142,26 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     ):
         result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
     show(result.table())  # print this first, since writing the files may fail
+    for caveat in training_caveats:
+        print(f"Note:        {caveat}")
+    metrics = {"checkpoint": checkpoint_name(folder), **result.to_dict(), **training_entry(training_caveats)}
     if args.schedule is not None:
         _save_schedules(result, args.schedule)
-    caveats = []
-    if args.policy is None and folder is not None and has_learned_online(folder):
-        caveats.append(ONLINE_LEARNING_CAVEAT)
+    if has_learned:
         print(fill(ONLINE_LEARNING_CAVEAT, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), args.record)
     if args.json is not None:
-        atomic_write_bytes(args.json, json_bytes({"checkpoint": checkpoint_name(folder), **result.to_dict()}))
+        atomic_write_bytes(args.json, json_bytes(metrics))
     if config.training.report:
         from camac_dra.training.evaluation.report import build_comparison_page
 
-        path = log_folder(folder, "evaluated") / REPORT
-        page = build_comparison_page(
-            config, policy, result, path.parent.name, again=[current_command()], caveats=caveats
-        )
-        page.write(path)
+        caveats = [ONLINE_LEARNING_CAVEAT] * has_learned
+        with timestamped_folder(folder, "evaluated") as output:
+            page = build_comparison_page(
+                config, policy, result, output.name, again=[current_command()], caveats=caveats
+            )
+            path = page.write(output / REPORT)
         print(f"Report:      {path}")
     return 0
 

@@ -8,13 +8,13 @@ from typing import Any
 
 from camac_dra.cli.options import POLICY, TRUST
 from camac_dra.cli.session import local_path, prepare_session
-from camac_dra.utils.command_line import Command, check_no_settings, path_option
+from camac_dra.utils.command_line import Command, check_no_settings, output_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.model import SAMPLED
 
 OPTIONS = {
     "--checkpoint": {**POLICY["--checkpoint"], "required": True},
-    "--output": path_option(
+    "--output": output_option(
         "FILE.onnx",
         "Write this file. Agents with different policies or spaces get one each, named FILE.NAME.onnx.",
         required=True,

@@ -7,13 +7,13 @@ import sys
 from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, PRICES, WORKLOAD
-from camac_dra.utils.command_line import Command, check_no_settings, path_option
+from camac_dra.utils.command_line import Command, check_no_settings, output_option
 
 OPTIONS = {
     **DEMAND_TABLE,
     **WORKLOAD,
     **PRICES,
-    "--output": path_option(
+    "--output": output_option(
         "FILE", "Write the configuration to this file. The default is DEMAND.yaml in the current folder."
     ),
 }

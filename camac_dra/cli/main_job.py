@@ -11,7 +11,6 @@ from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import show_results, train_and_evaluate
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.reporting.page import PageSection
 
 if TYPE_CHECKING:
@@ -31,7 +30,6 @@ def run_main_job() -> int:
     The screen shows the progress, the table, the verdict and the next step. The report has the rest.
     """
     config = build_config(MAIN_JOB)
-    config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
     names = select_heuristics(config)
@@ -86,7 +84,7 @@ def _capacity_plan() -> PageSection:
     from camac_dra.planning.report import CapacityPlan
 
     plan = CapacityPlan.of_options({"file": EXAMPLE})
-    path = plan.write(persistent_output_path(f"runs/plan_{EXAMPLE}"), None, format_command("plan", EXAMPLE))
+    path = plan.write(None, None, format_command("plan", EXAMPLE))
     return PageSection(
         "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]
     )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from camac_dra.utils.command_line import SIZE, flag, option, path_option
+from camac_dra.utils.command_line import SIZE, flag, option, output_option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 
 CONFIG = {
@@ -93,7 +93,7 @@ WAITING = {
 }
 
 
-JSON_OUTPUT = {"--json": path_option("FILE", "Also write the results to this JSON file.")}
+JSON_OUTPUT = {"--json": output_option("FILE", "Also write the results to this JSON file.")}
 
 
 DEMAND_TABLE = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 
 from camac_dra.utils.command_line import module_command
@@ -17,6 +18,11 @@ def print_location(folder: Path, url: str | None = None) -> None:
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")
+
+
+def training_entry(caveats: Sequence[str]) -> dict[str, Sequence[str]]:
+    """Return the entry of a JSON result for the ``caveats`` about the agents' training, if there are any."""
+    return {"training_caveats": caveats} if caveats else {}
 
 
 def curves_command(run: Path) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, PRICES, WAIT_COST_OPTION, WORKLOAD
 from camac_dra.cli.output import current_command
-from camac_dra.utils.command_line import Command, check_no_settings, option, path_option
+from camac_dra.utils.command_line import Command, check_no_settings, option, output_option
 from camac_dra.utils.errors import ConfigurationError, TraceError
 
 OPTIONS = {
@@ -42,7 +42,7 @@ OPTIONS = {
         "the recommended capacity.",
         type=float,
     ),
-    "--output": path_option("DIR", "Write the report to this folder. The default is runs/plan_DEMAND."),
+    "--output": output_option("DIR", "Write the report to this folder. The default is runs/plan_DEMAND."),
 }
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
 from camac_dra.cli.output import print_location
-from camac_dra.cli.session import cluster_address, local_path, prepare_session
+from camac_dra.cli.session import cluster_address, prepare_session, resumable_path
 from camac_dra.cli.train import DEPLOYMENT, deployment_request, start_baselines, train_and_evaluate
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
@@ -32,7 +32,7 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     options = SessionOptions(display, address=cluster_address(args), trust=args.trust)
     with (
-        Experiment.resume(local_path(args.path), overrides, options) as experiment,
+        Experiment.resume(resumable_path(args.path), overrides, options) as experiment,
         start_baselines(experiment.config, options.address) as background,
     ):
         request = deployment_request(args)

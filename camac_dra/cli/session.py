@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import os
 import re
+import shutil
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,8 +15,9 @@ from camac_dra.training.persistence.stores import check_no_credentials, is_url, 
 from camac_dra.utils.cluster.ray_settings import job_address
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import atomic_directory
 from camac_dra.utils.imports import CODE_SETTINGS
-from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
@@ -53,13 +55,27 @@ def local_path(path: str) -> str:
     from camac_dra.models.checkpoints import is_builtin
 
     if not is_url(path):
-        return path if is_builtin(path) or os.path.exists(path) else persistent_output_path(path)
+        return path if is_builtin(path) else find_earlier_output(path)
     from camac_dra.training.persistence.mirror import fetch
 
     check_no_credentials(path, "--checkpoint")
-    folder = working_copy(path, persistent_output_path("runs/fetched"))
+    folder = working_copy(path, str(runs_folder() / "fetched"))
     fetch(path, folder)
     return str(folder)
+
+
+def resumable_path(path: str) -> str:
+    """Return the `local_path` of a run or checkpoint. A Ray job first copies an uploaded run to its home."""
+    from camac_dra.models.run_status import find_run_directory
+
+    path = local_path(path)
+    if not is_temporary(path) or (run := find_run_directory(path)) is None:
+        return path
+    copy = Path(persistent_output_path(os.path.relpath(run)))
+    if copy.resolve() != run.resolve():  # the job may have changed to the home folder
+        with atomic_directory(copy) as staging:
+            shutil.copytree(run, staging, dirs_exist_ok=True)
+    return persistent_output_path(path)
 
 
 def uses_stored_config(args: argparse.Namespace) -> bool:

@@ -16,11 +16,17 @@ from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
+from camac_dra.utils.command_line import (
+    EXIT_SIGNAL_BASE,
+    SETTINGS_HELP,
+    Command,
+    flag,
+    option,
+    output_option,
+)
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.job_paths import persistent_output_path
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
@@ -43,7 +49,7 @@ DEPLOYMENT = {
     ),
 }
 OPTIONS = {
-    "--storage": path_option(
+    "--storage": output_option(
         "DIR_OR_URL",
         "Store the run in this folder or at this URL, such as s3://bucket/runs. Repeating the same "
         "command resumes the run.",
@@ -61,7 +67,6 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             "--storage: this option and --training.output_dir both set the output folder. "
             "Pass only one of them"
         )
-    config = config.with_value("training.output_dir", persistent_output_path(config.training.output_dir))
     with ExitStack() as stack:
         if args.storage is None:  # start the baselines before torch loads, which takes seconds
             background = stack.enter_context(start_baselines(config, address))
@@ -80,9 +85,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             run = stack.enter_context(stored(config, args.storage))
             experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
             background = stack.enter_context(start_baselines(experiment.config, address))
-            experiment.loop.resume_command = resume_command(
-                sys.argv[1:], address
-            )  # `resume` would not upload
+            # The resume command would not upload.
+            experiment.loop.resume_command = resume_command(sys.argv[1:], address)
             code = train_and_evaluate(experiment, display, background, request)
             url = run.url
     if address or args.storage:
@@ -143,7 +147,7 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
         latency = f"{1e3 * summary.latency_p50:.1f} ms each"
         print(f"Deployed:    {summary.decisions:,} decisions by Ray actors, {latency}")
         if deployed.schedule is not None:
-            print(deploy.save_schedule(deployed.schedule, None, run / DEPLOYED / deploy.SCHEDULE_FILE))
+            print(deploy.format_schedule_line(deployed.schedule, run / DEPLOYED / deploy.SCHEDULE_FILE))
         if deployed.learned is not None:
             print(deploy.format_learned_line(deployed))
     print(format_run_summary(experiment))
@@ -188,9 +192,14 @@ def _deploy(experiment: Experiment, request: Request, display: Display) -> Deplo
     from camac_dra.training.online_learning import learns_online
 
     checkpoint = experiment.best_checkpoint()
-    learn = learns_online(load_policy(checkpoint, trust=experiment.config))
+    policy = load_policy(checkpoint, trust=experiment.config)
+    learn = learns_online(policy)
     request = replace(request, checkpoint=checkpoint, log_dir=experiment.run.path / DEPLOYED, learn=learn)
     deployed = run_deployment(experiment.config, request, display.say)
+    if deployed.schedule is not None:  # now, since the comparison may be interrupted
+        path = experiment.run.path / DEPLOYED / deploy.SCHEDULE_FILE
+        deploy.save_schedule(deployed.schedule, policy.name, path)
+        display.say(f"Wrote {path}")
     for problem in deployed.problem_lines() if deployed.finished else ():
         display.say(f"Problem: {problem}")
     return deployed

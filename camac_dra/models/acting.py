@@ -76,9 +76,11 @@ class JointPolicy:
         actors: one network per policy.
         team: the agent-to-policy mapping. If None, the single actor acts for any agent.
         config: the configuration that the actors were trained with, if known.
+        caveats: warnings about the agents' training, such as that their run is unfinished.
     """
 
     name = "trained"
+    caveats: Sequence[str] = ()
     agreement: Agreement | None = None
     _action_mode = MOST_LIKELY
     _generator: torch.Generator | None = None

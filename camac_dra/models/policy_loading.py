@@ -32,6 +32,7 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.factory import make_actor, wrap_in_actor
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.policy_network import PolicyNetwork
+from camac_dra.models.run_status import TrainingStatus, training_status
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
@@ -54,6 +55,9 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     or a run folder. For a run folder, the best checkpoint is loaded, or the latest if none was evaluated. The
     checkpoint's ``action_mode`` determines whether the policy samples actions or takes the most likely one.
     ``builtin:NAME`` loads agents that come with the package.
+
+    An unfinished run, or weights from before the first iteration, cause a warning. Weights that were never
+    trained get the ``name`` ``starting_weights``.
 
     No code in the files is executed. If a checkpoint names a model class, that class is imported only if
     ``trust`` allows the import. So is the code of the environment in the policy's ``config``.
@@ -85,7 +89,8 @@ def _load_checkpoint_policy(
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
     config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment", "coordination"))
     with reporting_corruption(folder):
-        return joint_policy(config, checkpoint.team, checkpoint.weights, checkpoint.action_mode)
+        policy = joint_policy(config, checkpoint.team, checkpoint.weights, checkpoint.action_mode)
+    return training_status(folder).apply(policy)
 
 
 def joint_policy(
@@ -172,7 +177,8 @@ def load_policy_for(
                 new_team = replace(new_team, policies=policy.team.policies, assignment=assignment)
             weights = (actor.inference_weights() for actor in policy.actors)
             by_policy = dict(zip(new_team.policies, weights, strict=True))
-            return joint_policy(policy.config, new_team, by_policy, policy.action_mode)
+            transferred = joint_policy(policy.config, new_team, by_policy, policy.action_mode)
+            return TrainingStatus.of(policy).apply(transferred)
     raise CheckpointError(
         f"{checkpoint_name(path)}: belongs to another environment: {'; '.join(differing.values())}"
         + ("" if obstacle is None else f". To transfer a policy to other agents, {obstacle}")
@@ -198,7 +204,8 @@ def _with_topology(policy: JointPolicy, problem: EnvironmentConfig, path: StrPat
         )
     weights = dict(zip(team.policies, (actor.inference_weights() for actor in policy.actors), strict=True))
     team = replace(team, neighbours=neighbours, observation_shape=shape)
-    return joint_policy(policy.config, team, weights, policy.action_mode)
+    transferred = joint_policy(policy.config, team, weights, policy.action_mode)
+    return TrainingStatus.of(policy).apply(transferred)
 
 
 def _transfer_obstacle(
@@ -246,6 +253,7 @@ class RecordedPolicy(JointPolicy):
     def __init__(self, policy: JointPolicy) -> None:
         """Wrap ``policy``, reusing its actor networks without copying them."""
         super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
+        TrainingStatus.of(policy).apply(self)
         # Per batch of episodes and step: present (B, N), observations (B, N, ...), actions (B, N, ...).
         self._batches: list[list[tuple[np.ndarray, ...]]] = []
         self._agent_ids: list[list[str]] = []  # per batch

@@ -26,6 +26,7 @@ from camac_dra.tables.step_length import AUTO
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
+from camac_dra.utils.job_paths import runs_folder
 from camac_dra.utils.reporting.page import Finding, Page
 
 WIDTH = 100  # console line width, in characters
@@ -182,7 +183,7 @@ class CapacityPlan:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
         commands = {**self._next_steps(), "Regenerate this report:": [command]}
         page = Page(self._findings(), [_as_running_text(line) for line in self.assumptions()], commands)
-        return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
+        return page.write(Path(folder or runs_folder() / f"plan_{self.name}") / "report.html")
 
 
 Plan = CapacityPlan  # alias, kept for compatibility

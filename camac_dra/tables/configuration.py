@@ -18,6 +18,7 @@ from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, atomic_write_text
+from camac_dra.utils.job_paths import persistent_output_path
 
 CORRECTIONS = """\
 Is that right? If not: --time COLUMN --agent COLUMN --resource COLUMN --amount COLUMN --kind COLUMN
@@ -128,7 +129,7 @@ class NewFiles:
         Raises:
             ConfigurationError: ``output`` is not a YAML file, or one of the files already exists.
         """
-        path = Path(output or f"{Path(source.name.removesuffix('.gz')).stem}.yaml")
+        path = Path(output or persistent_output_path(f"{Path(source.name.removesuffix('.gz')).stem}.yaml"))
         if path.suffix not in (".yaml", ".yml"):
             raise ConfigurationError(f"--output: must end in .yaml, got {str(path)!r}")
         new = cls(path, path.with_suffix(".trace.csv.gz"))

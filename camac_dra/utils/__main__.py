@@ -21,6 +21,7 @@ from camac_dra.utils.command_line import (
     SIZE,
     Command,
     make_parser,
+    output_option,
     path_option,
     run_subcommand,
 )
@@ -53,7 +54,7 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "settings": settings_page,
     "default-config": lambda: as_yaml(Config()).rstrip(),
 }
-OUTPUT = {"--output": path_option("FILE", "Write to this file instead of standard output.")}
+OUTPUT = {"--output": output_option("FILE", "Write to this file instead of standard output.")}
 COMMANDS = {
     "validate-config": Command(
         _validate,

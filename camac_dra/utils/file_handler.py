@@ -15,7 +15,7 @@ import secrets
 import shutil
 import sys
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -247,11 +247,16 @@ def atomic_write_files(files: Mapping[Path, bytes]) -> None:
             stack.enter_context(_staged(path, data))
 
 
+def is_stream(path: StrPath) -> bool:
+    """Return whether ``path`` exists and is no regular file, such as a device or a pipe."""
+    return os.path.exists(path) and not os.path.isfile(path)
+
+
 @contextmanager
 def _staged(path: StrPath, data: bytes) -> Iterator[None]:
     """Write a temporary file, and rename it to ``path`` if the block succeeds."""
     with output_errors(path):
-        if os.path.exists(path) and not os.path.isfile(path):
+        if is_stream(path):
             yield
             Path(path).write_bytes(data)
             return
@@ -343,6 +348,35 @@ def writable_directory(path: StrPath) -> Path:
             with suppress(OSError):
                 probe.unlink()
     return folder
+
+
+def claim_folder(path: Path) -> Path:
+    """Create and return a new folder: ``path``, or else the first free one of ``path_2``, ``path_3``, ...
+
+    Simultaneous callers get different folders. Raises `OSError` if the folder cannot be created.
+    """
+    folder, number = path, 1
+    while True:
+        try:
+            folder.mkdir(parents=True)
+            return folder
+        except FileExistsError:
+            if not os.path.lexists(folder):  # a parent is a broken link
+                raise
+        number += 1
+        folder = path.with_name(f"{path.name}_{number}")
+
+
+def missing_folders(path: Path) -> list[Path]:
+    """Return the folders that creating ``path`` would add, innermost first."""
+    return [folder for folder in (path, *path.parents) if not os.path.exists(folder)]
+
+
+def remove_empty(folders: Iterable[Path]) -> None:
+    """Remove nested folders, given innermost first, and stop at the first one that is not empty."""
+    with suppress(OSError):
+        for folder in folders:
+            folder.rmdir()
 
 
 def retry_while_open(operation: Callable[[Path], Result], path: Path) -> Result:

@@ -422,6 +422,17 @@ def test_killed_actor_restarts_with_its_learned_state(trained: Path) -> None:
         np.testing.assert_array_equal(after[name], before[name])
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("ray_cluster")
+def test_ctrl_c_in_the_comparison_keeps_the_results_of_the_deployment(trained: Path, tmp_path: Path) -> None:
+    options = ["--learn", "--agents_per_actor", "3", "--training.report", "true"]
+    files = ["--log", str(tmp_path), "--json", str(tmp_path / "figures.json")]
+    with patch("camac_dra.deployment.trial.compare_trial", side_effect=KeyboardInterrupt):
+        assert run.main(["deploy", "--checkpoint", str(trained), *options, *files]) == 130
+    assert json.loads((tmp_path / "figures.json").read_text())["decisions"] == HELD_OUT_HOURS
+    assert f"made {HELD_OUT_HOURS} decisions" in (tmp_path / "report.html").read_text()
+
+
 class ExpensivePlant(MeasuredPlant):
     """A plant with new work in every step, and a high price that disappears after three steps."""
 

@@ -23,7 +23,7 @@ from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import ConfigurationError, PlantError
-from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.job_paths import runs_folder
 from camac_dra.utils.signals import HANGUP, handling
 
 _NAP = 0.1  # seconds between checks for a stop request
@@ -62,7 +62,7 @@ class HoldingRequest:
     def folder(self) -> Path:
         """The log folder. The default is the same after a restart."""
         key = _digest(self.plant, self.shadow, self.price.file, self.price.column, self.price.node)
-        return Path(persistent_output_path(self.log or f"runs/holding_{key}"))
+        return Path(self.log or runs_folder() / f"holding_{key}")
 
 
 def hold_jobs(request: HoldingRequest, say: Callable[[str], None]) -> tuple[Report, int | None]:

@@ -7,7 +7,6 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
-from datetime import datetime
 from pathlib import Path
 
 import numpy as np
@@ -15,7 +14,7 @@ import ray
 
 from camac_dra.coordination.plant import MeasuredPlant, Plant
 from camac_dra.coordination.plant_history import HISTORY_FILE
-from camac_dra.deployment.learning.store import LEARNED, LearningStore, weights_digest
+from camac_dra.deployment.learning.store import LEARNED, LearningStore
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy
@@ -36,7 +35,6 @@ from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.own_end import find_cut_off
 from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.online_learning import learns_online, make_online_settings
-from camac_dra.training.persistence.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
@@ -417,23 +415,3 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
         yield
     finally:
         ray.kill(owner)
-
-
-def log_folder(checkpoint: Path | None, prefix: str = "deployed") -> Path:
-    """Return a timestamped path for a deployment's log folder.
-
-    The path is inside the folder of the training run that saved ``checkpoint``. If there is no checkpoint, or
-    the run's folder is not found, the path is inside ``runs``.
-    """
-    run = None if checkpoint is None else find_run_directory(checkpoint)
-    return (run or Path("runs")) / f"{prefix}_{datetime.now():%Y%m%d_%H%M%S}"
-
-
-def persistent_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
-    """Return a log folder whose name depends on the checkpoint and the plant, and not on the time.
-
-    A later deployment of the same agents on the same plant gets the same folder. The agents can therefore
-    resume their online learning and their history from that folder.
-    """
-    key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
-    return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"

@@ -44,7 +44,7 @@ def build_comparison_page(
     (finding,) = page.findings
     finding = replace(
         finding,
-        cautions=[*caveats, *finding.cautions],
+        cautions=[*getattr(policy, "caveats", ()), *caveats, *finding.cautions],
         sections=[
             *finding.sections,
             *_learning_sections(scores, ScoreMetric.of(config.environment)),

@@ -28,6 +28,7 @@ from typing import TypeVar
 from camac_dra.models.checkpoints import FOLDER, MANIFEST
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
+    METRICS,
     PROVENANCE,
     has_only_startup_files,
     parse_sessions,
@@ -88,6 +89,18 @@ def fetch(url: str, folder: Path) -> None:
         )
         for stale in _checkpoints(folder) - set(map(_checkpoint_of, fetched)):
             shutil.rmtree(folder / stale)
+        if folder.parent.name == FOLDER:
+            _with_timeout(TRANSFER_SECONDS, lambda: _fetch_run_status(url, folder.parents[1]))
+
+
+def _fetch_run_status(checkpoint_url: str, run: Path) -> None:
+    """Copy the files that tell whether a stored checkpoint's run has finished, if they are readable."""
+    base, mark, options = checkpoint_url.partition("?")
+    run_url = base.rstrip("/").rsplit("/", 2)[0] + mark + options
+    with suppress(OSError), closing(Store(run_url)) as store:  # access may be limited to the checkpoint
+        for name in (METRICS, PROVENANCE, CONFIG):
+            if (data := store.read(name)) is not None:
+                atomic_write_bytes(run / name, data)
 
 
 def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:

@@ -27,6 +27,8 @@ from camac_dra.models.checkpoints import (
     read_manifest,
     write_checkpoint,
 )
+from camac_dra.models.run_status import PROVENANCE, open_runs
+from camac_dra.models.run_status import find_run_directory as find_run_directory
 from camac_dra.utils.config.config_loader import as_portable_dict, as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 from camac_dra.utils.file_handler import (
@@ -35,10 +37,14 @@ from camac_dra.utils.file_handler import (
     FileHandler,
     StrPath,
     atomic_write_text,
+    claim_folder,
+    missing_folders,
     recover_directory,
+    remove_empty,
     retry_while_open,
     writable_directory,
 )
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema import Config
 
 
@@ -111,13 +117,11 @@ class CheckpointStore:
 
 
 CONFIG = "config.yaml"
-PROVENANCE = "provenance.json"
 METRICS = "metrics.json"
 LOCK = ".lock"
 COMPARISON = "comparison.json"
 COMPARISON_TEXT = "comparison.txt"
 REPORT = "report.html"
-MAX_NAME_ATTEMPTS = 1000
 
 
 class RunDirectory:
@@ -132,6 +136,7 @@ class RunDirectory:
         self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
         self._lock: IO[str] | None = lock_directory(path)
+        open_runs.add(path.resolve())
 
     @classmethod
     def create(cls, config: Config) -> RunDirectory:
@@ -142,18 +147,18 @@ class RunDirectory:
             OutputError: the folder cannot be written, or the disk is full.
         """
         training = config.training
-        parent = Path(training.output_dir)
+        parent = Path(persistent_output_path(training.output_dir))
         if "\0" in training.output_dir:
             raise ConfigurationError(
                 f"training.output_dir: must be the path of a folder, got {training.output_dir!r}"
             )
         name = check_name(training.name or f"{datetime.now():%Y%m%d_%H%M%S}_seed{training.seed}")
-        created = [folder for folder in (parent, *parent.parents) if not folder.exists()]
+        created = missing_folders(parent)
         try:
-            path = _make_folder(parent, name, exact=training.name is not None)
+            path = _make_folder(parent / name, exact=training.name is not None)
             writable_directory(path)
         except BaseException:
-            _remove_empty(created)
+            remove_empty(created)
             raise
         return cls(path, training.keep_checkpoints, created)
 
@@ -193,13 +198,14 @@ class RunDirectory:
         """Remove the folder, and any parent folders that were created for it."""
         self.close()
         shutil.rmtree(self.path, ignore_errors=True)
-        _remove_empty(self._created)
+        remove_empty(self._created)
 
     def close(self) -> None:
         """Release the lock on the folder."""
         if self._lock is not None:
             self._lock.close()
             self._lock = None
+            open_runs.discard(self.path.resolve())
 
 
 def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
@@ -243,58 +249,25 @@ def check_name(name: str) -> str:
     return name
 
 
-def _remove_empty(folders: Sequence[Path]) -> None:
-    """Remove the given nested folders in order, and stop at the first one that is not empty.
-
-    ``folders`` must list the innermost folder first.
-    """
-    with suppress(OSError):
-        for folder in folders:
-            folder.rmdir()
-
-
-def find_run_directory(path: StrPath) -> Path | None:
-    """Return the run directory, given its own path or the path of one of its checkpoints.
-
-    Return None if ``path`` is neither.
-    """
-    candidate = Path(path)
-    store = Path(path).resolve().parent
-    folders = [candidate, store.parent] if store.name == FOLDER else [candidate]
-    return next(
-        (folder for folder in folders if (folder / CONFIG).is_file() and (folder / FOLDER).is_dir()), None
-    )
-
-
-def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
-    """Create a folder called ``name`` in ``parent``, and return its path.
-
-    If such a folder already exists, a numeric suffix is added, as in ``name_2``. If ``exact`` is true,
-    `ConfigurationError` is raised instead of adding a suffix.
-    """
-    for number in range(1, MAX_NAME_ATTEMPTS):
-        path = parent / (name if number == 1 else f"{name}_{number}")
-        try:
-            path.mkdir(parents=True)
-        except FileExistsError:
-            if path.is_dir() and not exact:
-                continue
-            if not path.exists() or not path.is_dir():
-                raise OutputError(f"{path}: cannot be created, because a file has that name") from None
-            raise ConfigurationError(
-                f"training.name: a run named {name!r} already exists in {parent}. Choose another name, "
-                f"or continue it with: resume {path}"
-            ) from None
-        except OSError as error:
-            raise OutputError(
-                f"{path}: the run's folder cannot be created: {error.strerror}. Choose another location "
-                "with --training.output_dir or --storage"
-            ) from error
-        return path
-    raise OutputError(
-        f"{parent}: no unused folder name is left for this run. The limit of {MAX_NAME_ATTEMPTS} runs named "
-        f"{name} has been reached. Choose another name with --training.name"
-    )
+def _make_folder(path: Path, *, exact: bool) -> Path:
+    """Create and return a run's folder. A name that is taken gets a number, unless it must be ``exact``."""
+    try:
+        if not exact:
+            return claim_folder(path)
+        path.mkdir(parents=True)
+    except FileExistsError:
+        if not path.is_dir():
+            raise OutputError(f"{path}: cannot be created, because a file has that name") from None
+        raise ConfigurationError(
+            f"training.name: a run named {path.name!r} already exists in {path.parent}. Choose another name, "
+            f"or continue it with: resume {path}"
+        ) from None
+    except OSError as error:
+        raise OutputError(
+            f"{path}: the run's folder cannot be created: {error.strerror}. Choose another location "
+            "with --training.output_dir or --storage"
+        ) from error
+    return path
 
 
 def lock_directory(path: Path) -> IO[str]:

@@ -81,10 +81,10 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
     config = _with_critic_of_earlier_release(config, storage, data)
     name = _run_name(config, data)
     url = None
-    parent = Path(persistent_output_path(storage))
+    parent = Path(storage)
     if is_url(storage):
         url = url_below(storage, name)
-        parent = working_copy(storage, config.training.output_dir)
+        parent = working_copy(storage, persistent_output_path(config.training.output_dir))
         # While the store's latest checkpoint is being replaced, another one must remain.
         config = config.with_value("training.keep_checkpoints", max(2, config.training.keep_checkpoints))
     config = config.with_value("training.output_dir", str(parent)).with_value("training.name", name)
@@ -111,7 +111,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
         return config
     earlier = config.with_value("training.critic", "local")
     name = _run_name(earlier, data)
-    location = storage if is_url(storage) else str(Path(persistent_output_path(storage)).absolute())
+    location = storage if is_url(storage) else str(Path(storage).absolute())
     try:
         with closing(Store(location)) as store:
             sessions = parse_sessions(store.read(f"{name}/{PROVENANCE}") or b"")

@@ -23,6 +23,7 @@ from pydantic import (
 )
 from pydantic_core import CoreSchema
 
+from camac_dra.utils.job_paths import find_earlier_output
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.shipped_data import local_copy
 
@@ -71,7 +72,7 @@ def _absolute_checkpoint(path: str) -> str:
     """Return a checkpoint's path in a form that later commands find from any folder."""
     if "://" in path:
         raise ValueError("must be a folder or builtin:NAME, got a URL. Download the checkpoint first")
-    return path if path.startswith(BUILTIN) else os.path.abspath(path)
+    return path if path.startswith(BUILTIN) else os.path.abspath(find_earlier_output(path))
 
 
 def _check_dotted_path(path: str) -> str:

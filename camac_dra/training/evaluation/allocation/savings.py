@@ -14,18 +14,20 @@ import numpy as np
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
+from camac_dra.models.run_status import STARTING_WEIGHTS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, merge_replays
 from camac_dra.training.evaluation.ledger import Ledger, strongest
 from camac_dra.training.evaluation.verdict import PRETRAINED, UNTRAINED, Verdict
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
-AGENTS = (UNTRAINED, PRETRAINED, TRAINED, LEARNING)  # never baselines
+AGENTS = (STARTING_WEIGHTS, UNTRAINED, PRETRAINED, TRAINED, LEARNING)  # never baselines
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
 _MIN_DAYS = 2  # for a breakdown by day
 _DEFAULT_PERIODS = 12  # for shorter episodes, and for data without timestamps
 _LABELS = {
+    STARTING_WEIGHTS: "starting weights",
     UNTRAINED: "agents before training",
     PRETRAINED: "agents before adapting",
     TRAINED: "agents, frozen",

@@ -12,6 +12,7 @@ from datetime import datetime
 from rich.table import Table
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.models.run_status import STARTING_WEIGHTS
 from camac_dra.training.evaluation.allocation.savings import AGENTS, LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
 from camac_dra.utils.reporting.progress import make_result_table
@@ -148,7 +149,11 @@ def span(savings: Savings, adjective: str = "held-out") -> str:
 
 def noun(row: Saving) -> str:
     """Return a phrase that refers to a policy within a sentence, such as ``the frozen agents``."""
-    agents = {TRAINED: "the frozen agents", LEARNING: "the agents that keep learning"}
+    agents = {
+        TRAINED: "the frozen agents",
+        LEARNING: "the agents that keep learning",
+        STARTING_WEIGHTS: "the starting weights",
+    }
     if row.name in agents:
         return agents[row.name]
     return row.name if row.label == row.name else f"the rule {row.name}"
