@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import traceback
 from collections.abc import Callable
 from typing import Any
 
@@ -63,6 +64,18 @@ def healthy_actors(group: EnvRunnerGroup) -> list[Any]:
     """Return the healthy remote env runners. The group's own calls cannot be awaited singly or cancelled."""
     actors = group._worker_manager.actors()
     return [actors[index] for index in group.healthy_env_runner_ids()]
+
+
+def unhealthy_actors(group: EnvRunnerGroup) -> dict[int, Any]:
+    """Return the env runners that are down, by index. The group's own calls hide the reason."""
+    healthy = group.healthy_env_runner_ids()
+    return {index: actor for index, actor in group._worker_manager.actors().items() if index not in healthy}
+
+
+def group_behind(error: BaseException) -> EnvRunnerGroup | None:
+    """Return the group in which ``error`` was raised. An algorithm that fails to build returns no handles."""
+    owners = (frame.f_locals.get("self") for frame, _ in traceback.walk_tb(error.__traceback__))
+    return next((owner for owner in owners if isinstance(owner, EnvRunnerGroup)), None)
 
 
 def runner_seed(runner: MultiAgentEnvRunner) -> int | None:

@@ -7,19 +7,30 @@ import math
 import sys
 import threading
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from ray.exceptions import ObjectLostError, RayActorError
+import ray
+from ray.exceptions import ObjectLostError, RayActorError, RayError, RayTaskError
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.impala import IMPALAConfig
+from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
 from camac_dra.models.team import PolicyMapping
-from camac_dra.rllib.internals import add_pending_runners, healthy_actors, mark_unhealthy
+from camac_dra.rllib.internals import (
+    add_pending_runners,
+    group_behind,
+    healthy_actors,
+    mark_unhealthy,
+    unhealthy_actors,
+)
 from camac_dra.rllib.run_config import algorithm_config
-from camac_dra.rllib.strict import raise_without_env_runners, with_mixin
+from camac_dra.rllib.strict import PROBE_TIMEOUT, raise_without_env_runners, with_mixin
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT, warn_of_late_workers
+from camac_dra.training.worker_start import constructor_failure, remote_failure
 from camac_dra.utils.cluster.actor_watch import ActorWatch
 from camac_dra.utils.cluster.nodes import free_resources
 from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id
@@ -51,6 +62,7 @@ class AlgorithmProcesses:
         self._watch = ActorWatch(_role, lambda actor: runners_are_essential or not actor.restartable)
         self._algorithm: Algorithm | None = None
         self._known_restarts = Counter[str]()
+        self._pings: dict[int, ray.ObjectRef] = {}  # of the env runners that are down, by index
 
     @property
     def lost(self) -> str | None:
@@ -58,19 +70,49 @@ class AlgorithmProcesses:
         return self._watch.lost
 
     def build(self) -> Algorithm:
-        """Start the processes. If the env runners fail to start, raise their original error."""
+        """Start the processes.
+
+        Raises:
+            WorkerStartError: an env runner or a learner has raised an exception while it was built.
+        """
         try:
-            self._algorithm = self._config.build_algo()
-        except IndexError:
-            # RLlib dropped all runners and had none left to query for the spaces. It raises the runners'
-            # original error only if restarts are disabled.
-            if self._watch.first_loss() is None:
-                once = self._config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False)
-                once.build_algo().stop()
+            with _without_validation_log():
+                self._algorithm = self._config.build_algo()
+        except IndexError as error:  # RLlib has asked the first env runner for the spaces, which was down
+            if (group := group_behind(error)) is not None:
+                self._check_constructors(group, PROBE_TIMEOUT)
             raise
+        except RayTaskError as error:  # a learner also raises if it loses a peer
+            if self._watch.first_loss() is None and (failure := remote_failure("a learner", error)):
+                raise failure from None
+            raise
+        except RayActorError as error:
+            if failure := constructor_failure("a learner", error):
+                raise failure from None
+            raise
+        self._check_constructors(self._algorithm.env_runner_group, PROBE_TIMEOUT)
         raise_without_env_runners(self._algorithm)
         self._watch.started(add_pending_runners(self._algorithm.env_runner_group, self._latecomers))
         return self._algorithm
+
+    def check_latecomers(self) -> None:
+        """Raise `WorkerStartError` if a restarted or late env runner has raised in its constructor."""
+        if self._algorithm is not None:
+            self._check_constructors(self._algorithm.env_runner_group, 0.0)
+
+    def _check_constructors(self, group: EnvRunnerGroup, seconds: float) -> None:
+        """Wait up to ``seconds`` to learn why env runners are down. RLlib would train without them."""
+        self._pings = {
+            index: self._pings.get(index) or actor.__ray_ready__.remote()
+            for index, actor in unhealthy_actors(group).items()
+        }
+        ready, _ = ray.wait(list(self._pings.values()), num_returns=len(self._pings), timeout=seconds)
+        for index in [index for index, ping in self._pings.items() if ping in ready]:
+            try:
+                ray.get(self._pings.pop(index))
+            except RayError as error:
+                if failure := constructor_failure(f"worker {index}", error):
+                    raise failure from None
 
     def report_restarts(self) -> None:
         """Tell RLlib of env runners that were restarted between its calls, and so lack the weights."""
@@ -167,6 +209,17 @@ class _CountsLatecomers(MultiAgentEnvRunner):
             rollout_fragment_length=config.get_rollout_fragment_length(),
         )
         super().__init__(config=own, **kwargs)
+
+
+@contextmanager
+def _without_validation_log() -> Iterator[None]:
+    """Keep RLlib from logging a traceback for each env runner that fails to start."""
+    log = logging.getLogger(EnvRunnerGroup.__module__)
+    was_disabled, log.disabled = log.disabled, True
+    try:
+        yield
+    finally:
+        log.disabled = was_disabled
 
 
 def _role(actor: ActorRecord) -> str:

@@ -117,8 +117,11 @@ class RLlibTraining:
             ClusterError: all workers stayed down past the deadline of `OutageTimer`, or processes were lost
                 in several attempts in a row.
             TrainingDivergedError: a loss, gradients or weights are not finite.
+            WorkerStartError: a process that joined late or was restarted has raised in its constructor.
         """
         self._learner_state()
+        if self._processes is not None:
+            self._processes.check_latecomers()
         outcome = self._interrupter.call(lambda: self._attempt(self._iterate))
         if outcome is None:
             return {}

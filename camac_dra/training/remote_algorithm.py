@@ -15,10 +15,11 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.global_generators import seed_global_generators
 from camac_dra.training.metrics import Counters
+from camac_dra.training.worker_start import constructor_failure, remote_failure
 from camac_dra.utils.cluster.actor_watch import ActorWatch
 from camac_dra.utils.cluster.nodes import WAIT_SECONDS
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray
-from camac_dra.utils.errors import ClusterError, ConfigurationError
+from camac_dra.utils.errors import ClusterError, ConfigurationError, FactoryError, WorkerStartError
 from camac_dra.utils.log_forwarding import LogCollector, emit_records
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left, time_limit
@@ -26,6 +27,7 @@ from camac_dra.utils.time_limit import seconds_left, time_limit
 CALL_SECONDS = 3600.0  # for one iteration; Ray reports a lost node much sooner
 START_SECONDS = 120.0  # to load torch
 STOP_SECONDS = 15.0
+ROLE = "the learner process"
 MIRRORED = ("counters", "episodes", "returns", "team", "num_envs")
 
 
@@ -51,7 +53,7 @@ class RemoteAlgorithm:
         """Reserve ``training.num_gpus`` GPUs on a cluster node, and build the algorithm on that node."""
         self.stopping = False
         self.host = "a node with a GPU"
-        self._watch = ActorWatch(lambda actor: "the learner process", lambda actor: True)
+        self._watch = ActorWatch(lambda actor: ROLE, lambda actor: True)
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()
         self._watch.started([self._actor])
         try:
@@ -104,10 +106,14 @@ class RemoteAlgorithm:
         try:
             result, mirrored, records = ray.get(ref, timeout=CALL_SECONDS)
         except RayTaskError as error:
+            if method == "start" and (failure := remote_failure(ROLE, error)):
+                raise failure from None
             raise error.cause from error
         except RayError as error:
+            if failure := constructor_failure(ROLE, error):
+                raise failure from None
             raise ClusterError(
-                f"the learner process on {self.host} has exited or is unreachable. Resume from the latest "
+                f"{ROLE} on {self.host} has exited or is unreachable. Resume from the latest "
                 f"checkpoint. Ray reported: {in_short(error)}"
             ) from error
         vars(self).update(mirrored)
@@ -138,5 +144,7 @@ class _Host:
         try:
             self._algorithm = make_algorithm(config, team, initial)
         except ConfigurationError as error:
-            raise type(error)(f"on {socket.gethostname()}: {error}") from None
+            if error.__cause__ or isinstance(error, FactoryError | WorkerStartError):  # of the user's code
+                raise
+            raise WorkerStartError(f"on {socket.gethostname()}: {error}") from None
         return socket.gethostname()

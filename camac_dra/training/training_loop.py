@@ -55,6 +55,7 @@ from camac_dra.utils.errors import (
     ModelError,
     OutOfTimeError,
     TrainingDivergedError,
+    WorkerStartError,
 )
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
@@ -228,8 +229,9 @@ class TrainingLoop:
         if self._is_rescored:
             rescore_checkpoints(self._run.checkpoints.folder, self.task.rescored)
         self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
-        self._display.begin(self._title(), counters.env_steps, self._total)
+        self._write_metrics(Status.TRAINING)  # a resumed run may have been complete
         try:
+            self._display.begin(self._title(), counters.env_steps, self._total)
             with (
                 time_limit(math.inf) as self._limit,
                 StopRequest(self._on_stop_signal) as stop,
@@ -251,11 +253,12 @@ class TrainingLoop:
             self._write_metrics(Status.DIVERGED)
             raise self._divergence_error(error) from error
         except (ConfigurationError, ModelError) as error:
+            if isinstance(error, WorkerStartError):  # what has been learned is sound
+                self._save_if_possible()
             self._write_metrics(Status.FAILED)
             raise self._failure_error(error) from error
         except ClusterError as error:
-            with suppress(ClusterError):  # the state may have been on a lost machine
-                self._run.checkpoints.save(self.snapshot())
+            self._save_if_possible()
             self._write_metrics(Status.FAILED)
             raise self._cluster_error(error) from error
         finally:
@@ -265,6 +268,10 @@ class TrainingLoop:
         if status is not Status.INTERRUPTED:
             self._warn_if_too_short_for_workers()
         return status
+
+    def _save_if_possible(self) -> None:
+        with suppress(ClusterError, WorkerStartError):  # the state may have been on a lost machine
+            self._run.checkpoints.save(self.snapshot())
 
     def _warn_if_too_short_for_workers(self) -> None:
         """Warn if a new run's workers took longer to start than perfect scaling would have saved."""
@@ -513,6 +520,8 @@ class TrainingLoop:
         where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} workers")
         if environment.own_process:
             where = "in their own processes" + f" beside each of {workers} workers" * (workers > 1)
+        if workers and (started := len(self.algorithm.workers())) < workers:
+            where += f" ({started} started so far)"
         envs = self.algorithm.num_envs
         return (
             f"Training {len(self.algorithm.team.agent_ids)} agents {self.task.describe()}, "

@@ -38,6 +38,14 @@ class CapabilityError(ConfigurationError):
     """A setting is valid, but this version does not support it."""
 
 
+class FactoryError(ConfigurationError):
+    """A third-party environment cannot be imported, or its constructor has raised an exception."""
+
+
+class WorkerStartError(ConfigurationError):
+    """A worker process cannot build its environment or its model, for example for lack of a file."""
+
+
 class AllocationError(CamacError, ValueError):
     """The arguments of an allocation mechanism are inconsistent or out of range."""
 

@@ -204,6 +204,8 @@ class Broken(ToyVectorEnvironment):
 
 @pytest.mark.ray
 def test_error_names_the_cause_when_no_worker_starts(ray_cluster: Any) -> None:
-    message = r"training\.num_workers: none of 2 workers started: OSError: no licence here"
+    message = (
+        r"worker [12] failed to start on .*: OSError: no licence here \(.*test_sampling_processes.py, line"
+    )
     with pytest.raises(ConfigurationError, match=message):
         build_algorithm(config_of(num_workers=2, num_envs=3), Broken)

@@ -35,6 +35,7 @@ from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.utils.errors import (
     AgentError,
+    FleetError,
     PlantError,
     check_instance,
     check_one_of,
@@ -128,10 +129,11 @@ class Deployment(DecisionLoop[Summary]):
 
         Raises:
             PlantError: the plant kept failing for longer than `Options` allows.
+            FleetError: the constructor of a replacement for an agent process has raised.
         """
         try:
             self._run(decisions, stop)
-        except PlantError:
+        except (PlantError, FleetError):
             self._collect_learning()
             raise
         self._collect_learning()

@@ -22,6 +22,7 @@ from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.host import AgentActor, HostSpec
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
+from camac_dra.training.worker_start import constructor_failure
 from camac_dra.utils.errors import FleetError
 
 _MIN_CONCURRENT_STARTS = 4  # lower bound on the limit of concurrent process starts
@@ -29,6 +30,7 @@ _PROBE_AFTER_SECONDS = 1.0  # seconds without an answer after which a process's 
 _PROGRESS_SECONDS = 5.0  # seconds between startup progress messages
 _POLL_SECONDS = 0.05  # seconds between two checks for a replacement
 _RESTART_DELAY = 5.0  # seconds between attempts to restart a failing process
+_ROLE = "an agent process"
 
 
 @dataclass(slots=True)
@@ -47,7 +49,7 @@ class Fleet:
 
     Every wait has a timeout, and an actor's death never raises an exception in the caller. A process has at
     most one pending call, so a busy process is sent no new call. A dead, unreachable or hung process is
-    replaced, on another node if possible.
+    replaced, on another node if possible. If the constructor of a replacement raises, so does `supervise`.
 
     Calling `close` or leaving the ``with`` block stops all actors. Not thread-safe.
 
@@ -94,6 +96,7 @@ class Fleet:
         self.deaths = 0
         self.recoveries: list[float] = []
         self.problems: Counter[str] = Counter()
+        self._start_failure: Exception | None = None  # of a replacement
         try:
             if specs:
                 self._start_all()
@@ -145,8 +148,14 @@ class Fleet:
         return [index for index, process in enumerate(self._processes) if process.lost_at is not None]
 
     def supervise(self) -> None:
-        """Collect finished calls, and replace unreachable or hung processes."""
+        """Collect finished calls, and replace unreachable or hung processes.
+
+        Raises:
+            FleetError: the constructor of a replacement has raised.
+        """
         self._collect(range(len(self)), 0.0)
+        if self._start_failure is not None:
+            raise FleetError(str(self._start_failure))
         now = time.monotonic()
         busy = [
             (index, candidate)
@@ -311,6 +320,8 @@ class Fleet:
             elif isinstance(result, RayError):
                 if process.lost_at is None:
                     self._replace(index)
+                elif failure := constructor_failure(_ROLE, result):
+                    self._start_failure = failure
                 else:  # the replacement died during startup
                     count_problem(self.problems, _last_line(result))
             elif process.lost_at is not None:
@@ -345,4 +356,4 @@ def _format_startup_error(error: Exception, up: int, processes: int, timeout: fl
             f"without progress). Available Ray resources: {available}. Use --agents_per_actor to host more "
             "agents in each process"
         )
-    return f"an agent process failed to start: {_last_line(error)}"
+    return str(constructor_failure(_ROLE, error) or f"{_ROLE} failed to start: {_last_line(error)}")

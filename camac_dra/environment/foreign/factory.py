@@ -38,7 +38,7 @@ from camac_dra.environment.foreign.placements import (
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.config.validation import plain, warn_once
-from camac_dra.utils.errors import ConfigurationError, check_integer
+from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
 from camac_dra.utils.imports import check_importable
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
@@ -143,9 +143,8 @@ class ForeignFactory:
             )
         except ConfigurationError as error:
             text = str(error)
-            raise ConfigurationError(
-                text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}"
-            ) from error
+            kind = FactoryError if isinstance(error, FactoryError) else ConfigurationError
+            raise kind(text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}") from error
 
     def make_for_check(self, *, isolated: bool = False) -> ThirdPartyEnvironment:
         """Create one environment without autoreset, whose indices are free during training and evaluation."""
@@ -221,7 +220,7 @@ class ForeignFactory:
         """Create one unwrapped third-party environment, from a copy of the options and any ``arguments``.
 
         Raises:
-            ConfigurationError: the path cannot be imported, or the factory rejects the options.
+            FactoryError: the path cannot be imported, or the factory rejects the options.
         """
         factory = self._load()
         try:
@@ -232,7 +231,7 @@ class ForeignFactory:
             suspect = "the id, and " * isinstance(error, gymnasium.error.UnregisteredEnv)
             flat = is_multi_agent_class(factory) and self.options and CONFIG not in self.options
             hint = f". RLlib's settings belong under its key {CONFIG}" if flat else ""
-            raise ConfigurationError(
+            raise FactoryError(
                 f"{SETTING}: {self.path}({listed}) raised {type(error).__name__}: {str(error).rstrip('.?')}. "
                 f"Check {suspect}the arguments in environment.factory_options{hint}"
             ) from error
@@ -247,15 +246,15 @@ class ForeignFactory:
             return import_callable(self.path, SETTING)
         except ConfigurationError as error:
             _check_installed(self.path, error)
-            raise
+            raise FactoryError(str(error)) from error.__cause__
 
 
 def _check_installed(path: str, error: BaseException) -> None:
-    """Raise ``ConfigurationError`` with the command to run, if a library is missing or unsupported."""
+    """Raise `FactoryError` with the command to run, if a library is missing or unsupported."""
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, ModuleNotFoundError) and cause.name in LIBRARIES:
-            raise ConfigurationError(
+            raise FactoryError(
                 f"{SETTING}: {path} needs {cause.name}, which is not installed. Run: "
                 f"pip install {shlex.quote(LIBRARIES[cause.name])}"
             ) from error
@@ -267,7 +266,7 @@ def _check_installed(path: str, error: BaseException) -> None:
         version = importlib.metadata.version(needed.name)
         if not needed.specifier.contains(version, prereleases=True):
             reason = str(error).removeprefix(f"{SETTING}: ").rstrip(".")
-            raise ConfigurationError(
+            raise FactoryError(
                 f"{SETTING}: {path} fails with {needed.name} {version}: {reason}. For a supported "
                 f"version, run: pip install {shlex.quote(library)}"
             ) from error

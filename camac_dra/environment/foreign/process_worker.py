@@ -17,7 +17,7 @@ from camac_dra.environment.foreign.baselines import Baseline
 from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.instance import Instance, Recipe
 from camac_dra.environment.foreign.values import describe_value, to_real_array
-from camac_dra.utils.errors import CamacError, ConfigurationError
+from camac_dra.utils.errors import CamacError, ConfigurationError, FactoryError
 from camac_dra.utils.log_forwarding import LogCollector
 
 # The requests other than the methods of `Instance`.
@@ -55,6 +55,8 @@ class _Worker:
             memory = psutil.Process().memory_info()
             private = memory.rss - getattr(memory, "shared", 0)  # only Linux reports the shared part
             return None, self._attributes(*_FIXED) | {"process_bytes": private}
+        if method == "close" and not hasattr(self, "instance"):  # its constructor has raised
+            return None, {}
         if method == OBSERVE:
             return _plain_data(self.instance.observations), {}
         if method == BASELINE:
@@ -98,6 +100,8 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
 
 
 def _as_own_error(error: BaseException) -> CamacError:
+    if isinstance(error, FactoryError) and error.__cause__ is not None:  # pickling drops the cause
+        error.add_note("".join(traceback.format_exception(error.__cause__)))
     if isinstance(error, CamacError):
         return error
     last = traceback.extract_tb(error.__traceback__)[-1]

@@ -10,6 +10,7 @@ from typing import Any
 import ray
 from ray.exceptions import ActorDiedError, RayError
 
+from camac_dra.training.worker_start import constructor_failure
 from camac_dra.utils.cluster.nodes import free_resources
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.errors import ConfigurationError
@@ -30,7 +31,8 @@ logger = logging.getLogger(__name__)
 class WorkerPool:
     """Base class for a fixed number of workers, each a Ray actor with one core.
 
-    A worker that is starting or down is pinged, and left out of `_available` until it answers.
+    A worker that is starting or down is pinged, and left out of `_available` until it answers. If its
+    constructor raises instead, so does `_available`, with a `WorkerStartError`.
 
     Attributes:
         actors: one actor handle per worker.
@@ -40,7 +42,7 @@ class WorkerPool:
         """Start ``count`` workers as ``worker_class(*arguments, worker_index)``, with indices from 1.
 
         Raises:
-            ConfigurationError: no worker started.
+            ConfigurationError: no worker started, or the constructor of one has raised.
         """
         free = math.floor(free_resources({"CPU": count}, FREE_CORES_TIMEOUT)["CPU"])
         self._worker_class = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(worker_class)
@@ -51,7 +53,11 @@ class WorkerPool:
         self.actors: list[Any] = [None] * count
         for index in range(count):
             self._start(index)
-        self._wait_for_start(free)
+        try:
+            self._wait_for_start(free)
+        except ConfigurationError:
+            self.stop()
+            raise
 
     def _settle_late_call(self, index: int, seconds: float) -> None:
         """Handle the overdue call of a worker that is back or replaced, waiting at most ``seconds``."""
@@ -85,7 +91,6 @@ class WorkerPool:
         ray.wait(list(self._pings), num_returns=min(max(free, 1), count), timeout=START_TIMEOUT)
         failures = self._check_pings()
         if len(self._pings) == count:
-            self.stop()
             reason = next(iter(failures.values()), f"Ray could not schedule them within {START_TIMEOUT:g} s")
             raise ConfigurationError(f"training.num_workers: none of {count} workers started: {reason}")
 
@@ -109,6 +114,9 @@ class WorkerPool:
             try:
                 ray.get(ping)
             except RayError as error:
+                if failure := constructor_failure(f"worker {index + 1}", error):
+                    self._ping(index)  # so that it stays unavailable
+                    raise failure from None
                 failures[index] = in_short(error)
                 if self._should_replace(index, error):
                     self._replace(index)

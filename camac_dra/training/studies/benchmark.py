@@ -13,8 +13,8 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, closing, nullcontext
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from ray import tune
-from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
+from ray.tune import Callback, FailureConfig, RunConfig, Stopper, TuneConfig, Tuner
 
 from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.environment.score_metric import METRIC_SCORE
@@ -39,11 +39,12 @@ from camac_dra.training.persistence.run_directory import (
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import open_trial, run_tuner
+from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.errors import CamacError, ConfigurationError, check_one_of
+from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError, check_one_of
 from camac_dra.utils.file_handler import (
     FileHandler,
     atomic_write_bytes,
@@ -63,6 +64,7 @@ OWN = "own"  # the algorithm in the scenario's own configuration
 RULES = "rules"  # the baselines, which need no training
 MAX_SEEDS = 1000
 RETRIES = 2  # per run on a cluster, where a node may fail
+_START_FAILURE = "start_failure"  # key of the message in a trial's last result
 _RESERVED_SETTINGS = {
     "model.type": "--algorithms",
     "training.seed": "--seeds",
@@ -221,6 +223,7 @@ def execute_runs(
     Raises:
         ConfigurationError: an existing run of the same name was started with other settings.
         CheckpointError: another process is using the folder.
+        WorkerStartError: a run cannot be built in its process, or in a worker. All runs are stopped.
         KeyboardInterrupt: the benchmark was interrupted; calling this again resumes it.
     """
     for run in runs:
@@ -258,6 +261,7 @@ def execute_runs(
         configs = {name: as_yaml(run.config) for name, run in pending.items()}
         work = partial(execute_run, configs=configs, shared=shared)
         work.__name__ = "run"  # type: ignore[attr-defined]  # Tune reads this name
+        stopper = _StartFailureStopper()
         tuner = Tuner(
             tune.with_resources(work, lambda settings: resources_of(pending[settings["run"]["name"]].config)),
             param_space={"run": tune.grid_search(grid_points)},
@@ -267,10 +271,14 @@ def execute_runs(
                 storage_path=str(folder.resolve()),
                 callbacks=[ProgressCallback(len(pending), log), *loggers],
                 failure_config=FailureConfig(max_failures=0 if address is None else RETRIES),
+                stop=stopper,
                 verbose=0,
             ),
         )
         results = run_tuner(tuner)
+    for item in results:
+        if reason := (item.metrics or {}).get(_START_FAILURE):
+            raise WorkerStartError(f"{reason}. Then repeat the command, which resumes the benchmark")
     failed = {item.config["run"]["name"]: in_short(item.error) for item in results if item.error}
     if any(run.result() is None for name, run in pending.items() if name not in failed):
         raise KeyboardInterrupt
@@ -287,20 +295,55 @@ def execute_run(
     """
     quiet_ray()
     name = settings["run"]["name"]
-    original = build_config(parse_yaml(configs[name], CONFIG), {"training.name": name})
+    load_config = partial(build_config, parse_yaml(configs[name], CONFIG), {"training.name": name})
+    try:
+        with _checked_on_error(f"the run {name}", load_config):
+            _write_result(load_config(), settings["run"]["algorithm"], shared)
+    except WorkerStartError as error:  # after an exception, Tune would try again
+        tune.report({_START_FAILURE: str(error)})
+
+
+def _write_result(original: Config, algorithm: str, shared: SharedFolder | None) -> None:
     with nullcontext(original) if shared is None else shared.working_copy(original) as config:
-        run_dir = Path(config.training.output_dir) / name
-        result = (
-            _evaluate_baselines(config, run_dir) if settings["run"]["algorithm"] == RULES else _train(config)
-        )
+        run_dir = Path(config.training.output_dir) / str(config.training.name)
+        result = _evaluate_baselines(config, run_dir) if algorithm == RULES else _train(config)
         atomic_write_bytes(run_dir / RESULT, json_bytes(result))
+
+
+@contextmanager
+def _checked_on_error(role: str, load_config: Callable[[], Config]) -> Iterator[None]:
+    """After an error, raise `WorkerStartError` if this process fails the check that `grid` has passed."""
+    try:
+        yield
+    except WorkerStartError:
+        raise
+    except Exception:
+        try:
+            check_training_setup(load_config().with_value("training.check_memory", False), gpu_elsewhere=True)
+        except Exception as error:  # noqa: BLE001 (the user's code may raise anything)
+            raise local_failure(role, error) from None
+        raise
+
+
+class _StartFailureStopper(Stopper):
+    """Stops all runs once one has reported that it cannot start."""
+
+    def __init__(self) -> None:
+        self._has_failed = False
+
+    def __call__(self, trial_id: str, result: dict[str, Any]) -> bool:
+        self._has_failed |= _START_FAILURE in result
+        return False
+
+    def stop_all(self) -> bool:
+        return self._has_failed
 
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
     """Evaluate all baselines on the test episodes, and return a summary of their results."""
+    summary = task_for(config).baselines()
     run_dir.mkdir(parents=True, exist_ok=True)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
-    summary = task_for(config).baselines()
     tune.report({row["name"]: earned(row["measures"]) for row in _scored_result(summary, config)["rows"]})
     return summary
 
@@ -375,7 +418,7 @@ class ProgressCallback(Callback):
 
     def on_trial_complete(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:
         """Log a finished run."""
-        self._report(trial, "done")
+        self._report(trial, "failed" if _START_FAILURE in trial.last_result else "done")
 
     def on_trial_error(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:
         """Log a failed run."""

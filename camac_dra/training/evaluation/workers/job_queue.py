@@ -183,8 +183,16 @@ class JobQueue:
             logger.warning("A worker's evaluation episodes are played again elsewhere: %s", reason)
 
     def _report_failure(self, job: _Job) -> None:
-        """Warn about the first job that has failed in a worker, but not in this process."""
-        if job.outcome is not None and job.outcome.failure is not None and not self._has_reported:
+        """Warn about the first job that has failed in a worker, but not in this process.
+
+        Raises:
+            WorkerStartError: the worker could not build the simulator.
+        """
+        if job.outcome is None or job.outcome.failure is None:
+            return
+        if job.outcome.start_failure is not None:
+            raise job.outcome.start_failure
+        if not self._has_reported:
             self._has_reported = True
             logger.warning("The main process plays episodes that fail in a worker: %s", job.outcome.failure)
 

@@ -17,11 +17,13 @@ import ray
 from camac_dra.environment.foreign.instance import preserved_shared_generators
 from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.training.global_generators import preserved_global_generators
+from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.cluster.work_time import WORK_CLOCK
-from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.errors import FactoryError, OutOfTimeError, WorkerStartError
 from camac_dra.utils.time_limit import TimeLimit, time_limit
 
 MAX_WARNINGS = 1000  # per job
+ROLE = "an evaluation worker"
 
 _between_jobs = ExitStack()
 
@@ -33,6 +35,7 @@ class Outcome:
     result: Any = None
     failure: str | None = None
     warnings: list[str] = field(default_factory=list)
+    start_failure: WorkerStartError | None = None  # set if the failure was to build the simulator
 
 
 class _UntilCancelled(TimeLimit):
@@ -57,6 +60,8 @@ def run_in_worker(actor: object, function: bytes, arguments: tuple[Any, ...], se
             result = cloudpickle.loads(function)(*arguments)
     except OutOfTimeError as error:
         return Outcome(error)
+    except FactoryError as error:
+        return Outcome(failure=str(error), start_failure=local_failure(ROLE, error))
     except (Exception, SystemExit) as error:  # noqa: BLE001 (the main process runs the job again, and raises)
         return Outcome(failure=f"{type(error).__name__}: {error}")
     finally:

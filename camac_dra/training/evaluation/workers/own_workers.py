@@ -32,6 +32,7 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
 
     Raises:
         ConfigurationError: no Ray cluster responds at ``address``, or the workers need too much memory.
+        WorkerStartError: a worker cannot load the code, or build the simulator.
     """
     with ExitStack() as stack:
         if address is not None:  # at once, since it may be wrong
@@ -55,6 +56,8 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
         def started_actors() -> list[Any]:
             pings = start()
             ready, _ = import_module("ray").wait(list(pings), num_returns=count, timeout=0)
+            for ping in ready:
+                _check_constructor(ping)
             return [pings[ping] for ping in ready]
 
         with spreading(count, started_actors, MIN_ROW_SECONDS):
@@ -63,3 +66,17 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
             display.say(
                 f"No workers were started: no row for them was expected to take {MIN_ROW_SECONDS:g} s"
             )
+
+
+def _check_constructor(ping: Any) -> None:
+    """Raise `WorkerStartError` if an answered ``ping`` shows that the worker's constructor has raised."""
+    import ray
+
+    from camac_dra.training.evaluation.workers.job_runner import ROLE
+    from camac_dra.training.worker_start import constructor_failure
+
+    try:
+        ray.get(ping)
+    except ray.exceptions.RayError as error:  # the queue deals with lost workers
+        if failure := constructor_failure(ROLE, error):
+            raise failure from None

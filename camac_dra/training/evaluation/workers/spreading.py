@@ -1,8 +1,9 @@
 """Spreads the jobs of evaluations over Ray actors, with the results of one process.
 
 An evaluation first plans all its rows, which queues their expensive jobs, and then asks for the results. The
-main process runs each job that fails in a worker, so errors are those of one process too. Outside a
-`spreading` block, every job runs in the main process, and Ray is not imported.
+main process runs each job that fails in a worker, so errors are those of one process too. A simulator that
+only the main process can build ends the evaluation. Outside a `spreading` block, every job runs in the main
+process, and Ray is not imported.
 """
 
 from __future__ import annotations
