@@ -20,7 +20,7 @@ _ADDRESS = re.compile(r"\(pid=\d+, ip=([^,)]+)")  # in Ray's version of the head
 _FRAME = re.compile(r'^  File "(.+)", line (\d+)', re.MULTILINE)
 _EXCEPTION = re.compile(r"^\w.*?(?=\n\n|\s*\Z)", re.MULTILINE | re.DOTALL)  # frames are indented
 _WRAPPERS = ("camac_dra.", "ray.")
-_FRAMEWORK = re.compile(r"^<|[/\\](camac_dra|ray|importlib)[/\\]")
+_FRAMEWORK = re.compile(r"^<|^python/ray/|-packages[/\\]ray[/\\]|[/\\](camac_dra|importlib)[/\\]")
 _LIBRARY = re.compile(r"[/\\](lib(64)?/python3[\w.]*|Lib|site-packages|dist-packages)[/\\]")
 
 

@@ -68,6 +68,16 @@ def test_the_users_exception_is_found_behind_wrappers_and_libraries(options, cap
     assert not caplog.text
 
 
+@pytest.mark.parametrize(
+    "folder", ["/tmp/ray/session/_ray_pkg_1", "/home/ray", "/lib/python3.11/site-packages"]
+)
+def test_the_users_file_is_found_wherever_a_node_keeps_it(folder: str) -> None:
+    files = ["python/ray/_raylet.pyx", f"{folder}/depot.py", "/lib/python3.11/site-packages/ray/util.py"]
+    frames = "".join(f'  File "{file}", line 7, in make\n' for file in files)
+    trace = f"Traceback (most recent call last):\n{frames}OSError: no licence"
+    assert original_error(trace) == f"OSError: no licence ({folder}/depot.py, line 7)"
+
+
 def test_a_missing_module_is_named_without_a_line_of_ours() -> None:
     with pytest.raises(FactoryError, match="cannot import") as caught:
         ForeignFactory("absent.Depot", {}, LENGTH).make()
