@@ -141,13 +141,16 @@ def test_run_identity_depends_on_data_content_rather_than_path(train_briefly, tm
 
 
 @pytest.mark.slow
-def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(train_briefly, tmp_path):
+def test_stale_local_copy_is_set_aside_in_favour_of_the_run_in_remote_storage(
+    train_briefly, tmp_path, monkeypatch
+):
     bucket = tmp_path / "bucket"
     place = "--storage", bucket.as_uri(), "--training.name", "mine"
     train_briefly(*place, "--training.num_episodes", "48")
     assert main(["evaluate", "--checkpoint", (bucket / "mine").as_uri(), "--heuristics", "none"]) == 0
     shutil.rmtree(bucket)
     other = *place, "--environment.num_agents", "4"
+    monkeypatch.setattr("sys.argv", ["run", *other])  # the provenance differs even within one second
     train_briefly(*other, "--training.output_dir", "other_machine")
     assert "Resuming" in train_briefly(*other)
     assert "num_agents: 4" in (bucket / "mine" / "config.yaml").read_text()
