@@ -79,8 +79,8 @@ def output_option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
 class _OutputPath(argparse.Action):
     """Stores the `persistent_output_path` of an option's value or default."""
 
-    def __init__(self, *args: Any, default: str | None = None, **keywords: Any) -> None:
-        super().__init__(*args, default=default and persistent_output_path(default), **keywords)
+    def __init__(self, default: str | None = None, **keywords: Any) -> None:
+        super().__init__(default=default and persistent_output_path(default), **keywords)
 
     def __call__(
         self, parser: argparse.ArgumentParser, args: argparse.Namespace, path: Any, name: str | None = None
