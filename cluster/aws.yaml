@@ -3,6 +3,7 @@
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/aws.yaml
+#   ray rsync-up cluster/aws.yaml  # after any edit: ray submit sends only the script
 #   ray submit cluster/aws.yaml experiments/train.py -- --training.trainer rllib --num_workers 16 --storage s3://BUCKET/runs
 #   ray down -y cluster/aws.yaml
 #

@@ -4,6 +4,7 @@
 #
 #   ray get-auth-token --generate
 #   ray up -y cluster/gcp.yaml
+#   ray rsync-up cluster/gcp.yaml  # after any edit: ray submit sends only the script
 #   ray submit cluster/gcp.yaml experiments/train.py -- --training.trainer rllib --num_workers 16 --storage gs://BUCKET/runs
 #   ray down -y cluster/gcp.yaml
 #

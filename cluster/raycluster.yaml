@@ -4,10 +4,10 @@
 #   kubectl apply -f cluster/raycluster.yaml
 #   kubectl port-forward service/camac-dra-head-svc 8265 &
 #   export RAY_AUTH_MODE=token RAY_AUTH_TOKEN=$(kubectl get secret camac-dra -o jsonpath='{.data.auth_token}' | base64 -d)
-#   ray job submit --address http://127.0.0.1:8265 --working-dir . -- \
+#   ray job submit --address http://127.0.0.1:8265 --runtime-env cluster/job.yaml -- \
 #     python -m camac_dra.run --training.trainer rllib --num_workers 8 --storage s3://BUCKET/runs
 #
-# `--working-dir .` uploads the current folder with each job. For your own simulator, submit from its folder, and
+# job.yaml uploads the current folder with each job. For your own simulator, submit from its folder, and
 # add `--config FILE`. The packages that it imports must be in the image.
 #
 # Pod disks are ephemeral, so pass a URL to --storage, and give the head its credentials.

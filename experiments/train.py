@@ -4,15 +4,14 @@ This is ``python -m camac_dra.run`` as a single file that can be submitted to a 
 
     python experiments/train.py --config rllib_configs/default.yaml --environment.num_agents 20
     python experiments/train.py --address 10.0.0.1:6379 --num_workers 8
+    ray rsync-up cluster/local.yaml
     ray submit cluster/local.yaml experiments/train.py -- --config rllib_configs/default.yaml --num_workers 2
-    python experiments/train.py --num_workers 16 --num_gpus 1
 
-Without ``--address``, it searches for a running cluster on this machine. A configuration path that does not
-exist in the current folder is resolved against the project's folder, since a submitted job starts in the home
-folder. The ``--num_workers`` workers run on any nodes with free cores. With ``--num_gpus 1``, the learner
-runs on a node with a free GPU.
+Without ``--address``, it searches for a running cluster on this machine. ``ray submit`` sends only this file,
+and starts it in the head's home folder. So the files of ``--config`` and ``--data`` are also looked up in the
+head's copy of the project, and a run with the user's own code works in the folder that holds that code.
 
-``cluster/README.md`` explains how to quote URLs and lists for ``ray submit``.
+``cluster/README.md`` explains how to sync one's files first, and how to quote URLs and lists.
 """
 
 from __future__ import annotations
@@ -20,39 +19,102 @@ from __future__ import annotations
 import os
 import socket
 import sys
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import pairwise
 from pathlib import Path
 
 import camac_dra
-from camac_dra.run import main
+from camac_dra.run import COMMANDS, main
 from camac_dra.utils.cluster.ray_internals import saved_address
+from camac_dra.utils.config.code_settings import iter_strings
+from camac_dra.utils.config.config_file import SHIPPED, read_config_file
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.job_paths import keep_outputs_at_home
+from camac_dra.utils.time_limit import duration
+from camac_dra.utils.upload.user_code import top_level_module
 
 PROJECT = Path(camac_dra.__file__).resolve().parents[1]
+CONFIG_OPTIONS = ("--config", "--scenario")
+INPUT_OPTIONS = (*CONFIG_OPTIONS, "--data")
 
 
 def with_resolved_config(arguments: list[str]) -> list[str]:
-    """Return the arguments, with ``--config`` resolved against the project's folder if it is only there."""
-    resolved = list(arguments)
-    for index, argument in enumerate(resolved):
-        name, equals, value = argument.partition("=")
-        if name != "--config":
-            continue
-        if equals:
-            resolved[index] = f"--config={_resolve_config_path(value)}"
-        elif index + 1 < len(resolved):
-            resolved[index + 1] = _resolve_config_path(resolved[index + 1])
-    return resolved
+    """Return the arguments, with input files resolved against the project's folder if they are only there."""
+    return _with_inputs(arguments, _resolve_in_project)
 
 
-def _resolve_config_path(path: str) -> str:
+def _resolve_in_project(path: str) -> str:
     in_project = PROJECT / path
     return str(in_project) if not Path(path).exists() and in_project.exists() else path
 
 
-def with_cluster(arguments: list[str]) -> list[str]:
-    """Return the arguments, adding the running cluster's address if they contain no ``--address``."""
-    if any(argument.partition("=")[0] == "--address" for argument in arguments):
+def _with_inputs(arguments: list[str], change: Callable[[str], str]) -> list[str]:
+    """Return the arguments, with ``change`` applied to the value of each of the `INPUT_OPTIONS`."""
+    changed = []
+    for previous, argument in pairwise(["", *arguments]):
+        name, equals, value = argument.partition("=")
+        if equals and name in INPUT_OPTIONS:
+            changed.append(f"{name}={change(value)}")
+        else:
+            changed.append(change(argument) if previous in INPUT_OPTIONS else argument)
+    return changed
+
+
+def config_file(arguments: list[str]) -> Path | None:
+    """Return the configuration file that the arguments name, if it exists."""
+    words = [word for argument in arguments for word in argument.split("=", 1)]
+    names = [name for option, name in pairwise(words) if option in CONFIG_OPTIONS]
+    files = [SHIPPED.get(name, Path(name).expanduser().absolute()) for name in names]
+    return next(filter(os.path.isfile, files), None)
+
+
+def code_folder(arguments: list[str]) -> Path | None:
+    """Return the folder with a module that the arguments, their configuration or a stored run name.
+
+    The configuration's folder comes first, then those around it up to the current one, then the project.
+    """
+    words = [word for argument in arguments for word in argument.split("=", 1)]
+    config = config_file(arguments)
+    for file in filter(None, [config, *(Path(word, "config.yaml") for word in words)]):
+        with suppress(ConfigurationError):  # the command reports it
+            words += iter_strings(read_config_file(file)[0])
+    modules = {top_level_module(word) for word in words} - {None, "camac_dra"}
+    around = [folder for folder in (config.parents if config else ()) if folder.is_relative_to(Path.cwd())]
+    for folder in (*around, Path.cwd(), PROJECT):
+        if any((folder / f"{name}.py").is_file() or any(folder.glob(f"{name}/*.py")) for name in modules):
+            return folder
+    return None
+
+
+def prepare_submitted(arguments: list[str]) -> list[str]:
+    """Enter the folder of the user's code, say which files are read, and return the arguments for there."""
+    host = socket.gethostname()
+    if (config := config_file(arguments)) is not None:
+        age = duration(max(time.time() - config.stat().st_mtime, 0.0))
+        print(f"Configuration: {host}:{config}, last edited {age} ago. `ray rsync-up` updates it", flush=True)
+    folder = code_folder(arguments)
+    if folder is None or folder == Path.cwd():
         return arguments
-    address = running_cluster()
+    print(f"Working in {host}:{folder}", flush=True)
+    arguments = _with_inputs(arguments, lambda path: os.path.abspath(path) if os.path.exists(path) else path)
+    keep_outputs_at_home()
+    os.chdir(folder)
+    sys.path[0] = str(folder)
+    return arguments
+
+
+def is_submitted() -> bool:
+    """Return whether this file runs where ``ray submit`` puts it."""
+    return Path(__file__).resolve().parent == Path.cwd() == Path.home().resolve()
+
+
+def with_cluster(arguments: list[str]) -> list[str]:
+    """Return the arguments, adding the running cluster's address if the command takes one and has none."""
+    command = COMMANDS.get(arguments[0] if arguments else "train", COMMANDS["train"])
+    has_address = any(argument.partition("=")[0] == "--address" for argument in arguments)
+    address = None if has_address or "--address" not in command.arguments else running_cluster()
     return arguments if address is None else [*arguments, "--address", address]
 
 
@@ -70,4 +132,6 @@ def running_cluster() -> str | None:
 
 
 if __name__ == "__main__":
-    sys.exit(main(with_cluster(with_resolved_config(sys.argv[1:]))))
+    resolved = with_resolved_config(sys.argv[1:])
+    sys.argv[1:] = prepare_submitted(resolved) if is_submitted() else resolved  # resuming repeats these
+    sys.exit(main(with_cluster(sys.argv[1:])))

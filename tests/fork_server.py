@@ -118,6 +118,7 @@ def serve(listener: socket.socket, modules: Sequence[str]) -> None:
                     listener.close()
                     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
                     _enter_node(descriptors[STREAMS:], request["folder"])
+                    os.chdir(request["working_directory"] or ".")
                     _end_with_client(connection)
                     _run_script(descriptors[:STREAMS], request["argv"], request["environ"])
                     return
@@ -178,7 +179,7 @@ def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]
     torch.seed()
     os.environ.clear()
     os.environ.update(environ)
-    sys.path[:0] = filter(None, environ.get("PYTHONPATH", "").split(os.pathsep))
+    sys.path[:0] = map(os.path.abspath, filter(None, environ.get("PYTHONPATH", "").split(os.pathsep)))
     sys.argv = argv
     runpy.run_path(argv[0], run_name="__main__")
 

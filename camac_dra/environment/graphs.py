@@ -11,7 +11,7 @@ import networkx as nx
 
 from camac_dra.utils.errors import TopologyError, did_you_mean
 from camac_dra.utils.schema.topology import TopologyOptions
-from camac_dra.utils.shipped_data import local_copy
+from camac_dra.utils.upload.local_files import local_copy
 
 _MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
 

@@ -54,6 +54,7 @@ from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.algorithms import bidding_spec, spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
+from camac_dra.utils.upload.local_files import with_local_paths
 
 _HEADS: dict[str, Callable[[spaces.Space], ActionHead]] = {  # by `AlgorithmSpec.head`
     "standard": make_action_head,
@@ -254,7 +255,8 @@ def _build_from_class(
     accepted = inspect.signature(network_class).parameters
     defaults: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
     defaults["observation_shape"] = image_shape or shape
-    options = {**{name: value for name, value in defaults.items() if name in accepted}, **model.options}
+    options = {name: value for name, value in defaults.items() if name in accepted}
+    options |= with_local_paths(model.options)
     make = (
         partial(network_class, sizes[0], output_size=outputs)
         if "output_size" in accepted

@@ -60,11 +60,12 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
+from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.page import PageSection
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.shipping import data_digests, data_files, option_digests
+from camac_dra.utils.shipping import data_digests, option_digests
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
@@ -128,7 +129,11 @@ class Experiment:
             processes = count_extra_processes(config)
             stack.enter_context(
                 ray_session(
-                    processes, options.address, data_files(config), check_memory=training.check_memory
+                    processes,
+                    options.address,
+                    check_memory=training.check_memory,
+                    configs=[config],
+                    say=options.display.say,
                 )
             )
             if options.address is not None:
@@ -294,7 +299,7 @@ class Experiment:
             CheckpointError: another process is using the run.
         """
         options = options or SessionOptions()
-        run_dir = Path(config.training.output_dir) / str(config.training.name)
+        run_dir = Path(persistent_output_path(config.training.output_dir)) / str(config.training.name)
         if checkpoints := checkpoints_in(run_dir / FOLDER):
             options.display.say(f"Resuming from {checkpoints[-1]}")
             return cls.resume(run_dir, overrides, replace(options, trust=config))

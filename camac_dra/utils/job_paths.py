@@ -1,7 +1,8 @@
 """The meaning of a relative path in a Ray job (``ray job submit``, RayJob).
 
 A job with a working directory runs in a temporary copy of the uploaded folder. Its outputs therefore go below
-the home folder, where later jobs find them. In any other process, paths are left as they are.
+the home folder, where later jobs find them. So do those of a command that ``ray submit`` runs in the head's
+copy of the user's folder. In any other process, paths are left as they are.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
+_COPY_VARIABLE = "CAMAC_DRA_IN_COPY"  # set by `keep_outputs_at_home`, for child processes too
 
 logger = logging.getLogger(__name__)
 
@@ -23,15 +25,26 @@ def job_environment() -> dict[str, Any] | None:
     return None if text is None else json.loads(text).get("runtime_env") or {}
 
 
+def keep_outputs_at_home() -> None:
+    """Treat the current folder as a job's temporary one from now on."""
+    os.environ[_COPY_VARIABLE] = "1"
+
+
 def is_temporary(path: str | os.PathLike[str]) -> bool:
     """Return whether ``path`` is relative to a job's temporary folder. A URL is not."""
     is_relative = not os.path.isabs(path) and "://" not in os.fspath(path)
-    return is_relative and "working_dir" in (job_environment() or {})
+    return is_relative and ("working_dir" in (job_environment() or {}) or _COPY_VARIABLE in os.environ)
 
 
 def persistent_output_path(path: str) -> str:
     """Return where to write ``path``, so that it outlives a job."""
     return str(Path.home() / path) if is_temporary(path) else path
+
+
+def persistent_input_path(path: Path) -> Path:
+    """Return an absolute ``path`` in a form that a run can store: relative, if it is in a job's folder."""
+    is_in_copy = is_temporary(os.curdir) and path.is_relative_to(Path.cwd())
+    return path.relative_to(Path.cwd()) if is_in_copy else path
 
 
 def runs_folder() -> Path:

@@ -16,6 +16,13 @@ def skip_or_fail(reason):
     pytest.skip(reason)
 
 
+def available_nodes(library_server):
+    """Return `nodes`, or skip or fail the test if this machine cannot have them."""
+    if reason := why_unavailable():
+        skip_or_fail(reason)
+    return nodes(fork_server=library_server)
+
+
 @pytest.fixture(scope="session")
 def needs():
     """Return a function that locates a required program, and skips or fails the test if it is missing."""
@@ -35,18 +42,14 @@ def library_server():
 @pytest.fixture
 def machines(library_server):
     """Return three nodes without Ray; only the first has the project."""
-    if reason := why_unavailable():
-        skip_or_fail(reason)
-    with nodes(fork_server=library_server) as created:
+    with available_nodes(library_server) as created:
         yield created
 
 
 @pytest.fixture(scope="module")
 def cluster(library_server):
     """Return three Ray nodes with 1, 1 and 2 cores, the last with a fake GPU. Tests must leave them up."""
-    if reason := why_unavailable():
-        skip_or_fail(reason)
-    with nodes(fork_server=library_server) as created:
+    with available_nodes(library_server) as created:
         created.start_ray(
             {1: "--num-cpus=1 --metrics-export-port=8080", 2: "--num-cpus=1", 3: "--num-cpus=2 --num-gpus=1"}
         )

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -9,6 +10,8 @@ import sys
 import pytest
 import yaml
 
+from tests.cluster.conftest import available_nodes
+from tests.cluster.depot import REWARD_LOG, STEPS, write_depot
 from tests.cluster.jobs import RUN
 from tests.cluster.nodes import BESIDE_OTHER_TESTS, PROJECT, ROOT, eventually
 
@@ -39,39 +42,99 @@ def local_rewards(tmp_path_factory, library_server):
     return episode_rewards(folder / "same")
 
 
-def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(machines, needs, local_rewards):
+def succeed(machines, node, command):
+    code, output = machines.run(node, command, RAY_AUTH_MODE="token")
+    assert code == 0, output
+    return output
+
+
+@pytest.fixture(scope="module")
+def launched(library_server, needs):
+    """Return a laptop (node 1), from which ``ray up`` has started a head (2) and a worker (3)."""
     needs("rsync")
-    config = yaml.safe_load((ROOT / "cluster" / "local.yaml").read_text())
-    config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
-    # The nodes cannot reach a registry, so link this virtual environment instead of running `make install`.
-    installed = f"ln -sfn {sys.prefix} ~/{PROJECT}/.venv; echo 'export PYTHONPATH=~/{PROJECT}' >> ~/.bashrc"
-    config["setup_commands"] = [installed if "make" in line else line for line in config["setup_commands"]]
-    (machines.home() / PROJECT / "mine.yaml").write_text(yaml.safe_dump(config))
-    assert machines.run(1, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")[0] == 0
-    for node in (2, 3):
-        shutil.copytree(machines.home() / ".ssh", machines.home(node) / ".ssh")
-        (machines.home(node) / ".profile").write_text(PROFILE)
-        keys = "-h ~/.ssh/id_ed25519 -o AuthorizedKeysFile=.ssh/id_ed25519.pub"
-        sshd = f"{needs('sshd')} -f /dev/null {keys} -o StrictModes=no -o PidFile=none"
-        code, output = machines.run(node, f"mount -t tmpfs tmpfs /run; mkdir /run/sshd; {sshd}")
-        assert code == 0, output
+    with available_nodes(library_server) as machines:
+        file = machines.home() / PROJECT / "cluster" / "local.yaml"
+        config = yaml.safe_load(file.read_text())
+        config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
+        # The nodes cannot reach a registry, so link this virtual environment instead of `make install`.
+        # Ray's workers read .bashrc too, so it must keep the import path that Ray gives them.
+        path = f"export PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}/root/{PROJECT}"
+        link = f"ln -sfn {sys.prefix} ~/{PROJECT}/.venv; echo '{path}' >> ~/.bashrc"
+        config["setup_commands"] = [link if "make" in line else line for line in config["setup_commands"]]
+        file.write_text(yaml.safe_dump(config))
+        succeed(machines, 1, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
+        for node in (2, 3):
+            shutil.copytree(machines.home() / ".ssh", machines.home(node) / ".ssh")
+            (machines.home(node) / ".profile").write_text(PROFILE)
+            keys = "-h ~/.ssh/id_ed25519 -o AuthorizedKeysFile=.ssh/id_ed25519.pub"
+            sshd = f"{needs('sshd')} -f /dev/null {keys} -o StrictModes=no -o PidFile=none"
+            succeed(machines, node, f"mount -t tmpfs tmpfs /run; mkdir /run/sshd; {sshd}")
+        succeed(machines, 1, "ray up -y cluster/local.yaml")
+        eventually(lambda: machines.run(3, "pgrep -x raylet")[0] == 0)  # cheaper to poll than `ray status`
+        eventually(lambda: "/4.0 CPU" in machines.run(2, "ray status", RAY_AUTH_MODE="token")[1])
+        yield machines
 
-    def run(node, command):
-        code, output = machines.run(node, command, RAY_AUTH_MODE="token")
-        assert code == 0, output
-        return output
 
-    run(1, "ray up -y mine.yaml")
-    eventually(lambda: machines.run(3, "pgrep -x raylet")[0] == 0)  # cheaper to poll than `ray status`
-    eventually(lambda: "/4.0 CPU" in machines.run(2, "ray status", RAY_AUTH_MODE="token")[1])
-    output = run(1, f"ray submit mine.yaml experiments/train.py -- {OPTIONS}")
+def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(launched, local_rewards):
+    output = succeed(launched, 1, f"ray submit cluster/local.yaml experiments/train.py -- {OPTIONS}")
+    assert f"Configuration: n2:/root/{PROJECT}/rllib_configs/test.yaml, last edited " in output
     assert "Results:     n2:/root/runs/same" in output
-    assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
+    assert episode_rewards(launched.home(2) / "runs" / "same") == local_rewards
 
-    shutil.rmtree(machines.home(2) / "runs")
+    shutil.rmtree(launched.home(2) / "runs")
     job = "ray job submit --address http://127.0.0.1:8265 --working-dir . --"
-    assert "Results:     n2:/root/runs/same" in run(2, f"{job} {RUN} {OPTIONS}")
-    assert episode_rewards(machines.home(2) / "runs" / "same") == local_rewards
+    assert "Results:     n2:/root/runs/same" in succeed(launched, 2, f"{job} {RUN} {OPTIONS}")
+    assert episode_rewards(launched.home(2) / "runs" / "same") == local_rewards
+
+
+@pytest.mark.timeout(1200)
+def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
+    section = (ROOT / "cluster" / "README.md").read_text().split("## Your own simulator")[1].split("\n## ")[0]
+    tunnel, train, evaluate_deploy_and_fetch, submit = re.findall(r"```bash\n(.*?)```", section, re.DOTALL)
+    exports = tunnel.splitlines()[0]
+    folder = launched.home() / "depot"
+
+    def follow(commands):
+        return succeed(launched, 1, f"set -e; cd ~/depot; {exports}\n{commands}")
+
+    def check(commands, *, agents, bonus, fee):
+        """Edit the YAML, the code and the data; each shows in the return of every node's episodes."""
+        write_depot(folder, agents=agents, bonus=bonus, fee=fee)
+        output = follow(commands)
+        name = re.search(r"Results: +n2:/root/runs/(\S+)", output)[1]
+        run = launched.home(2) / "runs" / name
+        assert "in each of 2 workers" in output
+        assert f"Training {agents} agents" in output
+        assert set(episode_rewards(run)) == {agents * STEPS * (bonus + fee)}
+        return name, output
+
+    write_depot(folder, agents=2, bonus=0, fee=1)
+    (folder / ".env").write_text("PASSWORD=1")
+    follow(tunnel)
+    name, _ = check(train, agents=2, bonus=0, fee=1)
+    follow(evaluate_deploy_and_fetch.replace("NAME", name))
+    for result in ("report.html", "evaluation.json", "deployment.json"):
+        assert (folder / "runs" / name / result).stat().st_size
+    assert sampled_on_worker_node(launched) == {1}
+
+    check(train, agents=3, bonus=10, fee=2)
+    assert sampled_on_worker_node(launched) == {12}
+
+    _, output = check(submit, agents=4, bonus=20, fee=3)
+    assert sampled_on_worker_node(launched) == {23}
+    assert "Configuration: n2:/root/depot_copy/depot.yaml, last edited " in output
+    assert "Deployed:" in output
+    uploads = list((launched.home(3).parent / "tmp").glob("ray/session_2*/runtime_resources/working*/*/*"))
+    assert {"depot.py", "data"} <= {path.name for path in uploads}
+    assert not {".env", "runs"} & {path.name for path in uploads}
+
+
+def sampled_on_worker_node(launched):
+    """Return the rewards that simulators on node 3 have paid since the last call."""
+    log = launched.home(3) / REWARD_LOG
+    rewards = set(map(float, log.read_text().split()))
+    log.unlink()
+    return rewards
 
 
 def test_slurm_job_beside_another_ray_gives_the_same_rewards_as_a_local_run(machines, needs, local_rewards):

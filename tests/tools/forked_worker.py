@@ -7,6 +7,7 @@ in a new interpreter.
 import argparse
 import json
 import os
+import shlex
 import socket
 import sys
 
@@ -21,12 +22,15 @@ def main() -> None:
     parser.add_argument("--serialized-runtime-env-context", dest="context", type=json.loads, default={})
     options, argv = parser.parse_known_args()
     address = os.path.join(os.path.dirname(__file__), SOCKET)
-    if options.context.get("command_prefix") or not os.path.exists(address):
+    if not os.path.exists(address):
         setup = [os.path.join(os.path.dirname(argv[0]), "setup_worker.py")] if options.language else []
         os.execv(sys.executable, [sys.executable, *setup, *sys.argv[1:]])
 
     environ = os.environ | options.context.get("env_vars", {})
-    request = {"argv": argv, "environ": environ, "folder": os.getcwd()}
+    folder = None
+    if prefix := options.context.get("command_prefix"):  # cd FOLDER &&, for a working directory
+        folder = environ["PWD"] = shlex.split(prefix[1])[0]
+    request = {"argv": argv, "environ": environ, "folder": os.getcwd(), "working_directory": folder}
     namespaces = [os.open(f"/proc/self/ns/{name}", os.O_RDONLY) for name in NAMESPACES]
     with socket.socket(socket.AF_UNIX) as connection:
         connection.connect(address)

@@ -41,6 +41,7 @@ from camac_dra.utils.errors import (
     CamacError,
     CapabilityError,
     ConfigurationError,
+    FleetError,
     OutputError,
     PlantError,
 )
@@ -49,7 +50,6 @@ from camac_dra.utils.reporting.progress import EventWriter, StopRequest
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 from camac_dra.utils.schema.observations import observer_spec
-from camac_dra.utils.shipping import data_files
 
 _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
     "--policy": "only trained agents are deployed. The first of environment.baselines is their fallback",
@@ -146,7 +146,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
             _make_decisions(deployment, steps, stop, say)
-        except PlantError as error:
+        except (PlantError, FleetError) as error:
             failures.append(error)
         summary = deployment.summary()
     return Deployed(
@@ -179,7 +179,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     steps = request.steps or problem.max_episode_length
     failure = None
     with ExitStack() as stack:
-        _join_cluster(config, request, stack)
+        _join_cluster(config, request, stack, say)
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
         stack.callback(plant.close)
         policy = _load_agents(config, request, problem, plant.env)
@@ -200,7 +200,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         say(f"Making {'at most ' * (request.steps is None)}{steps} decision{'s' * (steps > 1)}")
         try:
             deployment.run(steps, lambda: bool(stop or (request.steps is None and deployment.episodes)))
-        except PlantError as error:
+        except (PlantError, FleetError) as error:
             failure = error
         summary = deployment.summary()
     simulated = request.plant is None
@@ -272,7 +272,7 @@ def _connect(
     Any error from closing the plant is appended to ``failures``.
     """
     options = request.options
-    _join_cluster(config, request, stack)
+    _join_cluster(config, request, stack, say)
     plant = open_plant(
         request.plant,
         _deployed_problem(config),
@@ -289,10 +289,10 @@ def _connect(
     return plant
 
 
-def _join_cluster(config: Config, request: Request, stack: ExitStack) -> None:
+def _join_cluster(config: Config, request: Request, stack: ExitStack, say: Callable[[str], None]) -> None:
     """Connect to the request's cluster, if any, and lock the plant before a second deployment touches it."""
     if request.address is not None:
-        stack.enter_context(ray_session(1, request.address, data_files(config)))
+        stack.enter_context(ray_session(1, request.address, configs=[config], say=say))
         stack.enter_context(_plant_lock(None if request.options.shadow else request.plant))
 
 

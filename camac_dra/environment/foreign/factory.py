@@ -43,6 +43,7 @@ from camac_dra.utils.imports import check_importable
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
+from camac_dra.utils.upload.local_files import with_local_paths
 
 # The optional libraries of environments: the requirement to install, by the module that is missing.
 _PETTINGZOO = ">=1.27,<1.28"  # as in setup.py
@@ -223,8 +224,9 @@ class ForeignFactory:
             FactoryError: the path cannot be imported, or the factory rejects the options.
         """
         factory = self._load()
+        options = with_local_paths(dict(self.options))
         try:
-            return call_factory(factory, {**self.options, **arguments}, current_placement())
+            return call_factory(factory, {**options, **arguments}, current_placement())
         except Exception as error:  # third-party code may raise anything
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())

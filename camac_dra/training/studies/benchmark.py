@@ -55,7 +55,6 @@ from camac_dra.utils.file_handler import (
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
-from camac_dra.utils.shipping import data_files
 
 RUNS = "runs"
 TUNE = "tune"
@@ -245,11 +244,12 @@ def execute_runs(
         for name, run in pending.items()
     ]
     max_workers = max(run.config.training.num_workers for run in pending.values())
-    files = [file for run in pending.values() for file in data_files(run.config)]
     processes = max(available_cores() - 1, max_workers)
     check_memory = all(run.config.training.check_memory for run in pending.values())
     with ExitStack() as stack:
-        stack.enter_context(ray_session(processes, address, files, check_memory=check_memory))
+        uploaded = [run.config for run in pending.values()]
+        session = ray_session(processes, address, check_memory=check_memory, configs=uploaded, say=log)
+        stack.enter_context(session)
         shared = None
         if address is not None:
             largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config

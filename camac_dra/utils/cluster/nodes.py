@@ -1,4 +1,4 @@
-"""Preflight checks of a cluster's package versions and free resources."""
+"""Preflight checks of a cluster's package versions, files and free resources."""
 
 from __future__ import annotations
 
@@ -9,8 +9,7 @@ import os
 import platform
 import time
 from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
 import ray
@@ -23,6 +22,7 @@ from camac_dra.utils.cluster.ray_settings import pinned_actor_options, unrespons
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TrainingConfig
 from camac_dra.utils.time_limit import duration
+from camac_dra.utils.upload.local_files import Difference, Severity, differences
 
 PACKAGES = [
     *("ray", "torch", "numpy", "scipy", "highspy", "pandas", "pyarrow", "psutil"),
@@ -31,39 +31,57 @@ PACKAGES = [
 PROBE_SECONDS = 30.0  # time for all nodes to unpack the code and respond
 WAIT_SECONDS = 600.0  # default wait for resources; the cluster may have to scale up first
 GRACE_SECONDS = 2.0  # wait for resources that are free, or being released by processes that just exited
+LAUNCHER_CONFIG = "~/ray_bootstrap_config.yaml"  # on a head that Ray's launcher has made
 
 logger = logging.getLogger(__name__)
 
 
 def check_nodes() -> None:
-    """Warn about each node that is unresponsive or whose software versions differ from the driver's.
+    """Warn about each node that is unresponsive, or whose software or files differ from the driver's.
 
-    The versions of Python and of the required packages are compared.
+    The versions of Python and of the required packages are compared, and so are the files that the settings
+    name and that were not uploaded.
 
     Raises:
-        ConfigurationError: a node lacks a package.
+        ConfigurationError: a node lacks a package, or one of those files has other contents there.
     """
-    versions = _make_version_probe()
-    local_versions = versions() | {"camac-dra": __version__}
-    probe = ray.remote(versions)
     unresponsive = unresponsive_nodes()
     nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
-    probes = {
-        node_id: probe.options(**pinned_actor_options(node_id)).remote()
-        for node_id in nodes.keys() - unresponsive
-    }
-    ray.wait(list(probes.values()), num_returns=len(probes), timeout=PROBE_SECONDS)
     nodes_by_warning = defaultdict(list)
-    for node_id, node in nodes.items():
-        nodes_by_warning[
-            _describe_mismatch(probes[node_id], local_versions, node)
-            if node_id in probes
-            else "the node is unreachable"
-        ].append(node)
+    for node_id in nodes.keys() & unresponsive:
+        nodes_by_warning["the node is unreachable"].append(nodes.pop(node_id))
+    versions = _make_version_probe()
+    local_versions = versions() | {"camac-dra": __version__}
+    for node_id, probe in _run_on_nodes(versions, nodes).items():
+        nodes_by_warning[_describe_mismatch(probe, local_versions, nodes[node_id])].append(nodes[node_id])
+    for node_id, probe in _run_on_nodes(differences, nodes).items():
+        for warning in _describe_differences(probe, nodes[node_id]):
+            nodes_by_warning[warning].append(nodes[node_id])
     for problem in filter(None, nodes_by_warning):
         names = sorted(nodes_by_warning[problem])
         more = f" and {len(names) - 3} more" * (len(names) > 3)
         logger.warning("On %s%s: %s", ", ".join(names[:3]), more, problem)
+
+
+def _run_on_nodes(function: Callable[[], Any], node_ids: Iterable[str]) -> dict[str, ray.ObjectRef]:
+    """Call ``function`` on each node, and wait for up to `PROBE_SECONDS`."""
+    task = ray.remote(function)
+    probes = {node_id: task.options(**pinned_actor_options(node_id)).remote() for node_id in node_ids}
+    ray.wait(list(probes.values()), num_returns=len(probes), timeout=PROBE_SECONDS)
+    return probes
+
+
+def _describe_differences(probe: ray.ObjectRef, node: str) -> list[str]:
+    """Return warnings about a node's files. Without an answer there are none, since its workers check too."""
+    try:
+        found: list[Difference] = ray.get(probe, timeout=0)
+    except RayError:
+        ray.cancel(probe)
+        return []
+    for difference in found:
+        if difference.severity is Severity.ERROR:
+            raise difference.error(node)
+    return [difference.text for difference in found]
 
 
 def _make_version_probe() -> Callable[[], dict[str, str]]:
@@ -203,7 +221,7 @@ def can_autoscale() -> bool:
     This is assumed to be the case if the cluster was created by Ray's cluster launcher or by KubeRay.
     """
     managed = any("ray.io/node-group" in node["Labels"] for node in ray.nodes())
-    return managed or "RAY_CLUSTER_NAME" in os.environ or (Path.home() / "ray_bootstrap_config.yaml").exists()
+    return managed or "RAY_CLUSTER_NAME" in os.environ or os.path.exists(os.path.expanduser(LAUNCHER_CONFIG))
 
 
 def wait_for_training_resources(training: TrainingConfig) -> None:

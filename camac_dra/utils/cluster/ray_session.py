@@ -10,7 +10,7 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
@@ -26,7 +26,7 @@ from camac_dra.utils.cluster.ray_settings import (
     start_ray,
 )
 from camac_dra.utils.config.requirements import PROCESS, ResourceEstimate
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
@@ -48,20 +48,30 @@ NOISY_LOGGERS = (
 # These log a traceback for each call to a lost actor. The run reports the loss once, in its own words.
 LOSS_LOGGERS = ("ray.rllib.utils.actor_manager", BACKEND_LOGGER)
 
+logger = logging.getLogger(__name__)
+
 
 @contextmanager
 def ray_session(
-    processes: int, address: str | None = None, files: Iterable[str] = (), *, check_memory: bool = True
+    processes: int,
+    address: str | None = None,
+    files: Iterable[str] = (),
+    *,
+    check_memory: bool = True,
+    configs: Sequence[Config] = (),
+    say: Callable[[str], None] | None = None,
 ) -> Iterator[None]:
     """Run the block with Ray, either on the cluster at ``address`` or on a new local instance.
 
     A local instance is sized for ``processes`` worker processes. Ray is not started if ``processes`` is 0 and
     there is no address. If Ray is already initialised in this process, the existing instance is reused and
-    left running. The data files in ``files`` are shipped to the cluster's nodes.
+    left running. A cluster gets the data ``files``, and the user's code and files for ``configs``; ``say``
+    reports what was uploaded.
 
     Raises:
-        ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or, with
-            ``check_memory``, this machine has too little memory for the processes.
+        ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package or has another
+            version of a file, or, with ``check_memory``, this machine has too little memory for the
+            processes.
     """
     set_environment_defaults()
     if (processes == 0 and address is None) or import_module("ray").is_initialized():
@@ -71,17 +81,19 @@ def ray_session(
 
     from camac_dra.utils.cluster.nodes import check_nodes
 
+    summary = None
     if address is None:
         needs = ResourceEstimate(processes * PROCESS)
         needs.check_requirements(f"training.num_workers {processes}", check_memory=check_memory)
         # Declare a logical CPU for every process, even with fewer cores; otherwise Ray would wait forever.
         _start(max(processes + 1, available_cores()))
     else:
-        _connect(address, files)
+        summary = _connect(address, files, configs)
     try:
         # Once Ray runs, SIGTERM would abort the process with a dump.
         with as_ctrl_c((signal.SIGTERM, *HANGUP)):
-            if address is not None:
+            if summary is not None:
+                (say or logger.info)(summary)
                 check_nodes()
             yield
     finally:
@@ -108,13 +120,15 @@ def _summarize_error(error: Exception) -> str:
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
 
 
-def _connect(address: str, files: Iterable[str]) -> None:
+def _connect(address: str, files: Iterable[str], configs: Sequence[Config]) -> str:
     """Connect to a cluster with Ray's standard authentication: the user's ``RAY_AUTH_MODE`` and token."""
     from ray.exceptions import RayError
 
     try:
         _check_address(address)
-        join_ray(address, files)
+        return join_ray(address, files, configs)
+    except CamacError:
+        raise
     except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: missing or wrong token
         sources = f"{TOKEN} or ~/{TOKEN_FILE}"
         # A token problem is a plain ConnectionError from Ray; `_check_address` raises only its subclasses.

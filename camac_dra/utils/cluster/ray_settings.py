@@ -11,7 +11,7 @@ import os
 import secrets
 import socket
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
 from pathlib import Path
@@ -19,7 +19,7 @@ from typing import Any
 
 from camac_dra.utils.cluster import ray_internals
 from camac_dra.utils.job_paths import job_environment
-from camac_dra.utils.shipping import packed
+from camac_dra.utils.schema import Config
 
 _log = logging.getLogger(__name__)
 
@@ -30,6 +30,7 @@ ENVIRONMENT_DEFAULTS = {
     # Ray warns at four times this many processes; by default, 8 agents on 2 cores are enough for that.
     "RAY_worker_maximum_startup_concurrency": str(max(os.cpu_count() or 1, 8)),
 }
+OVERRIDE_JOB = "RAY_OVERRIDE_JOB_RUNTIME_ENV"  # otherwise Ray refuses a field that a job and its driver set
 TOKEN = "RAY_AUTH_TOKEN"
 TOKEN_PATH = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = Path(".ray") / "auth_token"  # in the home folder, where Ray looks for it
@@ -89,29 +90,29 @@ def start_ray(**options: Any) -> None:
                 ray.init(**options)
 
 
-def join_ray(address: str, files: Iterable[str] = ()) -> None:
+def join_ray(address: str, files: Iterable[str] = (), configs: Sequence[Config] = ()) -> str:
     """Connect to a running cluster at ``address`` (HOST:PORT or auto), with the user's token if there is one.
 
-    This process's code and the data ``files`` are shipped to the cluster, so other nodes need only the
-    packages in requirements.txt.
+    This package, the data ``files`` and the user's code and files for ``configs`` are uploaded, so other
+    nodes need only the packages in requirements.txt. Returns a summary of the upload for the user.
     """
     import ray
+
+    from camac_dra.utils.upload.packing import packed
 
     set_environment_defaults()
     if has_token():
         ray_internals.enable_token_authentication()
+    if job_environment() is not None:
+        os.environ[OVERRIDE_JOB] = "1"
     is_loopback = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
     with (
-        packed(files) as modules,
+        packed(configs, files) as upload,
         ray_internals.on_loopback() if is_loopback else nullcontext(),
         ray_internals.limited_connection_attempts(),
     ):
-        shipped = {"py_modules": modules, "excludes": ["*.pyc"]}  # nodes can reuse Numba's cache
-        job = job_environment() or {}
-        # Ray refuses a field that both a job and its driver set.
-        ray.init(
-            address=address, runtime_env={k: v for k, v in shipped.items() if k not in job}, **QUIET_OPTIONS
-        )
+        ray.init(address=address, runtime_env=upload.runtime_env, **QUIET_OPTIONS)
+    return upload.summary
 
 
 def is_cluster_node() -> bool:

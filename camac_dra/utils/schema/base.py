@@ -25,7 +25,7 @@ from pydantic_core import CoreSchema
 
 from camac_dra.utils.job_paths import find_earlier_output
 from camac_dra.utils.schema.conditions import If
-from camac_dra.utils.shipped_data import local_copy
+from camac_dra.utils.upload.local_files import local_copy
 
 logger = logging.getLogger(__name__)
 

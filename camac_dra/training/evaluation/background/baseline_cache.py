@@ -28,8 +28,8 @@ from camac_dra.utils.config.code_settings import find_code_settings, iter_string
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.schema import Config
-from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.shop import Schedule, Shop
+from camac_dra.utils.upload.local_files import local_copy
 
 FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
 MAX_BYTES = 64 * 2**20  # beyond this total, the least recently used results are deleted

@@ -13,7 +13,6 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
-from camac_dra.utils.shipping import data_files
 
 MIN_ROW_SECONDS = 5.0  # shorter rows do not repay the start of Ray and the workers
 START_SECONDS = 120.0  # for the first worker
@@ -36,7 +35,7 @@ def evaluation_workers(count: int, config: Config, address: str | None, display:
     """
     with ExitStack() as stack:
         if address is not None:  # at once, since it may be wrong
-            stack.enter_context(ray_session(count, address, data_files(config)))
+            stack.enter_context(ray_session(count, address, configs=[config], say=display.say))
 
         @cache
         def start() -> dict[Any, Any]:

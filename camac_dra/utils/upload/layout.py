@@ -1,0 +1,64 @@
+"""Where the driver's files are in a worker's working directory."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+
+from camac_dra.utils.job_paths import job_environment
+from camac_dra.utils.upload.user_code import UserCode
+
+OTHER_FOLDERS = "_camac_dra_folders"  # holds the code that is outside the current folder
+_JOB_COPIES = "working_dir_files"  # Ray unpacks a job's working directory into a folder of this name
+
+
+@dataclass(frozen=True)
+class Layout:
+    """The folders that make up the working directory.
+
+    Attributes:
+        targets: the place of each folder in it. The first is the working directory itself.
+        whole: the folders, at or below those, that are uploaded with all their files.
+        is_jobs: whether a Ray job has uploaded the working directory already.
+    """
+
+    targets: dict[Path, PurePosixPath]
+    whole: set[Path]
+    is_jobs: bool = False
+
+    @classmethod
+    def of(cls, code: UserCode) -> Layout:
+        """Return the layout that holds the current folder and ``code``."""
+        here = Path.cwd()
+        job_folder = _job_folder()
+        if job_folder is not None and all(root.is_relative_to(job_folder) for root in code.import_roots):
+            return cls({job_folder: PurePosixPath()}, set(), is_jobs=True)
+        targets = {here: PurePosixPath()}
+        whole = set()
+        for root in code.import_roots:
+            if not any(map(root.is_relative_to, targets)):
+                targets[root] = PurePosixPath(OTHER_FOLDERS, str(len(targets)))
+            # The home folder and the file system's root hold much more than one project.
+            is_in_project = root.is_relative_to(here) and not _is_home(here) and here != here.parent
+            whole.add(here if is_in_project else root)
+        return cls(targets, {folder for folder in whole if folder != folder.parent})
+
+    def targets_of(self, path: Path) -> list[PurePosixPath]:
+        """Return the places of a path in the working directory. It has several if the folders overlap."""
+        return [
+            target.joinpath(*path.relative_to(folder).parts)
+            for folder, target in self.targets.items()
+            if path.is_relative_to(folder)
+        ]
+
+
+def _job_folder() -> Path | None:
+    """Return the working directory of this process's Ray job, if the current folder is in it."""
+    here = Path.cwd()
+    copies = (folder for folder in (here, *here.parents) if folder.parent.name == _JOB_COPIES)
+    return next(copies, None) if "working_dir" in (job_environment() or {}) else None
+
+
+def _is_home(folder: Path) -> bool:
+    return str(folder) == os.path.realpath(os.path.expanduser("~"))

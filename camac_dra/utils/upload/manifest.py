@@ -1,0 +1,130 @@
+"""The driver's record of an upload, by which a worker finds or checks the files that the settings name."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from dataclasses import asdict, dataclass
+from importlib.util import find_spec
+from pathlib import Path
+
+PACKAGE = "_camac_dra_data"  # holds the manifest and data files; it is on each worker's import path
+FILE = "manifest.json"
+MAX_COMPARED_FILES = 10_000  # of a folder
+MAX_COMPARED_BYTES = 2**30
+
+
+@dataclass(frozen=True)
+class Original:
+    """A file or folder of the driver, at an absolute path."""
+
+    path: str
+    inode: int
+    changed_ns: int
+
+    @classmethod
+    def of(cls, path: Path) -> Original:
+        """Record the present identity of ``path``."""
+        status = path.stat()
+        return cls(str(path), status.st_ino, status.st_ctime_ns)
+
+    def is_shared(self, since_ns: int) -> bool:
+        """Return whether this machine sees the original itself, which may have changed after ``since_ns``.
+
+        No copy keeps both the inode and the time of the last status change.
+        """
+        try:
+            now = Original.of(Path(self.path))
+        except OSError:
+            return False
+        return now.inode == self.inode and (now.changed_ns == self.changed_ns or now.changed_ns > since_ns)
+
+
+@dataclass(frozen=True)
+class NamedPath:
+    """A path in the settings.
+
+    Attributes:
+        original: the file or folder that it names. For a pattern or a new file, this is the enclosing folder.
+        local: the path for a worker: relative to its working directory, in `PACKAGE`, or the node's own.
+        compared: where a worker finds ``original``, in the same terms, or None if it is uploaded.
+        digests: the `digests_of` the original, if it is compared.
+    """
+
+    original: Original
+    local: str
+    compared: str | None = None
+    digests: dict[str, str] | None = None
+
+
+@dataclass(frozen=True)
+class Manifest:
+    """What workers need to know of an upload.
+
+    Attributes:
+        created_ns: the driver's time, before it looked at any file.
+        paths: the paths in the settings, by their text there.
+        omitted: what stayed behind, by the path that it would have in a worker's working directory.
+        installed: the `source_digest` of each installed module or package that the settings name.
+    """
+
+    created_ns: int
+    paths: dict[str, NamedPath]
+    omitted: dict[str, Original]
+    installed: dict[str, str | None]
+
+    def write(self, folder: Path) -> None:
+        """Save the manifest in ``folder``."""
+        (folder / FILE).write_text(json.dumps(asdict(self)), "ascii")
+
+    @classmethod
+    def read(cls, folder: Path) -> Manifest:
+        """Load the manifest in ``folder``."""
+        saved = json.loads((folder / FILE).read_text("ascii"))
+        paths = {
+            text: NamedPath(**named | {"original": Original(**named["original"])})
+            for text, named in saved["paths"].items()
+        }
+        omitted = {path: Original(**original) for path, original in saved["omitted"].items()}
+        return cls(saved["created_ns"], paths, omitted, saved["installed"])
+
+
+def file_digest(path: str | Path) -> str:
+    """Return the SHA-256 digest of a file's contents."""
+    with open(path, "rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def digests_of(path: Path) -> dict[str, str] | None:
+    """Return the digests of the readable files in a folder by relative path, or of one file under ``.``.
+
+    Hidden files and Python's caches are skipped. A folder beyond the limits above gives None.
+    """
+    if not path.is_dir():
+        return {".": file_digest(path)} if _is_readable(path) else {}
+    files: list[Path] = []
+    entries = 0
+    for folder, subfolders, names in os.walk(path):
+        subfolders[:] = [name for name in subfolders if name[0] != "." and name != "__pycache__"]
+        entries += len(subfolders) + len(names)
+        if entries > MAX_COMPARED_FILES:
+            return None
+        files += filter(_is_readable, (Path(folder, name) for name in names if name[0] != "."))
+    if sum(file.stat().st_size for file in files) > MAX_COMPARED_BYTES:
+        return None
+    return {file.relative_to(path).as_posix(): file_digest(file) for file in files}
+
+
+def source_digest(module: str) -> str | None:
+    """Return a digest of the Python files of a top-level module or package, or None if it is missing."""
+    spec = find_spec(module)
+    if spec is None or spec.origin is None:
+        return None
+    pattern = "**/*.py" if spec.submodule_search_locations else f"{module}.py"
+    files = Path(spec.origin).parent.glob(pattern)
+    return hashlib.sha256("".join(sorted(map(file_digest, files))).encode()).hexdigest()
+
+
+def _is_readable(path: Path) -> bool:
+    return os.path.isfile(path) and os.access(path, os.R_OK)

@@ -1,0 +1,137 @@
+"""Copy what a run needs into temporary folders, from which Ray's runtime environment uploads it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
+from camac_dra.utils.errors import format_some_names
+from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.job_paths import job_environment
+from camac_dra.utils.schema import Config
+from camac_dra.utils.shipping import data_files
+from camac_dra.utils.upload.layout import Layout
+from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_digest
+from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
+from camac_dra.utils.upload.selection import Omission, Selection, select_files, size_text
+from camac_dra.utils.upload.user_code import OWN_PACKAGE, UserCode, find_user_code
+
+_SECTIONS = {"environment", "model", "coordination"}  # whose paths a worker may read
+# Ray reuses a directory with equal contents, in which an earlier run has left its links and outputs.
+_STAMP = ".upload_time"
+
+
+@dataclass(frozen=True)
+class Packed:
+    """An upload.
+
+    Attributes:
+        runtime_env: the fields for `ray.init`. They include and replace those of the current Ray job.
+        summary: what is sent and what is not, for the user.
+    """
+
+    runtime_env: dict[str, Any]
+    summary: str
+
+
+@contextmanager
+def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterator[Packed]:
+    """Prepare the upload for running ``configs``, with further data ``files``. It lasts until the block ends.
+
+    The current folder becomes the workers' working directory. It is uploaded whole if it holds the user's
+    code, and otherwise only for the files that the settings name.
+
+    Raises:
+        OutputError: the copies cannot be written.
+    """
+    created_ns = time.time_ns()
+    code = find_user_code(name for config in configs for name in iter_strings(find_code_settings(config)))
+    layout = Layout.of(code)
+    data = find_paths([*files, *(file for config in configs for file in data_files(config))])
+    settings = [config.model_dump(include=_SECTIONS) for config in configs]
+    paths = find_paths(iter_strings(settings)) | data
+    wanted = layout.whole | {path for text, path in paths.items() if is_input(text)}
+    selection = select_files([] if layout.is_jobs else layout.targets, code.paths, wanted, {*data.values()})
+    manifest = Manifest(
+        created_ns,
+        locate_paths(paths, layout, selection),
+        _omitted(layout, selection),
+        {module: source_digest(module) for module in code.installed},
+    )
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        with output_errors(folder):
+            _copy(selection, layout, folder)
+            manifest.write(folder / PACKAGE)
+            (folder / "work" / _STAMP).write_text(str(created_ns))
+        yield Packed(_runtime_env(folder, layout, code), _summary(layout, selection, manifest))
+
+
+def _omitted(layout: Layout, selection: Selection) -> dict[str, Original]:
+    """Return what a node may link to. Without this package and bytecode, it imports what was uploaded."""
+    omitted = {}
+    for path in selection.omitted:
+        if path not in selection and path != OWN_PACKAGE and path.name != "__pycache__":
+            with suppress(OSError):
+                omitted |= dict.fromkeys(map(str, layout.targets_of(path)), Original.of(path))
+    return omitted
+
+
+def _copy(selection: Selection, layout: Layout, destination: Path) -> None:
+    """Copy the selection into the subfolders ``work`` and `PACKAGE` of ``destination``."""
+    work = destination / "work"
+    copies = [(file, work / target) for file in selection.files for target in layout.targets_of(file)]
+    copies += [(file, destination / data_target(file)) for file in selection.data]
+    folders = [work / target for folder in selection.folders for target in layout.targets_of(folder)]
+    for folder in (work, destination / PACKAGE, *folders, *(copy.parent for _, copy in copies)):
+        folder.mkdir(parents=True, exist_ok=True)
+    for file, copy in copies:
+        shutil.copy(file, copy)
+
+
+def _runtime_env(folder: Path, layout: Layout, code: UserCode) -> dict[str, Any]:
+    job = job_environment() or {}
+    runtime_env: dict[str, Any] = {
+        "py_modules": [*job.get("py_modules", ()), str(OWN_PACKAGE), str(folder / PACKAGE)],
+        "excludes": ["*.pyc"],  # and not all of __pycache__, so that nodes can reuse Numba's cache
+    }
+    if not layout.is_jobs:
+        runtime_env["working_dir"] = str(folder / "work")
+    # Python resolves these against the working directory, which Ray puts first.
+    import_path = [str(target) for root in code.import_roots for target in layout.targets_of(root)]
+    if import_path := [entry for entry in import_path if entry != "."]:
+        jobs_path = job.get("env_vars", {}).get("PYTHONPATH")
+        runtime_env["env_vars"] = {"PYTHONPATH": os.pathsep.join(filter(None, [*import_path, jobs_path]))}
+    return runtime_env
+
+
+def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
+    parts = ["camac-dra"]
+    if layout.is_jobs:
+        parts.append("the job's working directory")
+    for folder in layout.targets:
+        if sizes := {file: size for file, size in selection.files.items() if file.is_relative_to(folder)}:
+            names = format_some_names(str(file.relative_to(folder)) for file in sizes)
+            count = f"{len(sizes):,} file{'s' * (len(sizes) > 1)}"
+            parts.append(f"{count} of {folder} ({size_text(sum(sizes.values()))}: {names})")
+    parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
+    compared = {named.compared or "" for named in manifest.paths.values()}
+    left_out = {
+        "because of .gitignore or .rayignore": [
+            str(path) for path in selection.omitted_for(Omission.IGNORED) if path not in selection.data
+        ],
+        "but compared with each node's own copy": [
+            *sorted(path for path in compared if os.path.isabs(os.path.expanduser(path))),
+            *sorted(manifest.installed),
+        ],
+    }
+    lines = [f"Not uploaded, {why}: {format_some_names(names)}" for why, names in left_out.items() if names]
+    return "\n".join([f"Uploaded {', '.join(parts)}", *lines])

@@ -1,0 +1,207 @@
+"""Choose the files of the user's folders that are uploaded, within a limit on their size."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import stat
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence, Set
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+
+from camac_dra.utils.errors import format_some_names
+from camac_dra.utils.upload.ignore_rules import IgnoreRules
+from camac_dra.utils.upload.user_code import OWN_PACKAGE
+
+MAX_BYTES = 90 * 2**20  # they pass through the memory of Ray's head
+BLOCK_BYTES = 4096  # the least that a file counts, which also limits their number
+# Ray's launcher leaves its private key and configuration in the home folder.
+EXCLUDED_NAMES = (".*", "runs", "__pycache__", "*.pyc", "ray_bootstrap_*")
+# A folder with one of these is a run, a virtual environment or a conda environment.
+EXCLUDED_CONTENTS = ("provenance.json", "pyvenv.cfg", "conda-meta")
+
+logger = logging.getLogger(__name__)
+
+
+class Omission(Enum):
+    """Why a file or folder stays behind."""
+
+    UNNEEDED = auto()
+    IGNORED = auto()
+    TOO_LARGE = auto()
+
+
+@dataclass
+class Selection:
+    """Files with their sizes in bytes, the folders that hold them, and the outermost paths left out.
+
+    ``data`` has the data files that are uploaded apart from any folder.
+    """
+
+    files: dict[Path, int] = field(default_factory=dict)
+    folders: set[Path] = field(default_factory=set)
+    omitted: dict[Path, Omission] = field(default_factory=dict)
+    data: dict[Path, int] = field(default_factory=dict)
+
+    def __contains__(self, path: Path) -> bool:
+        return path in self.files or path in self.folders
+
+    def __len__(self) -> int:
+        return len(self.files) + len(self.folders)
+
+    def add(self, other: Selection) -> None:
+        """Include the files, folders and omissions of ``other``."""
+        self.files |= other.files
+        self.folders |= other.folders
+        self.omitted |= other.omitted
+
+    def omitted_for(self, reason: Omission) -> list[Path]:
+        """Return the paths that are left out for ``reason``."""
+        return [path for path, omission in self.omitted.items() if omission is reason]
+
+
+def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], data: Set[Path]) -> Selection:
+    """Return what is uploaded, and warn of anything that is left out for its size.
+
+    Args:
+        roots: the folders to search.
+        code: the user's modules and packages, which no rule excludes.
+        wanted: the files and whole folders to upload from the roots, unless a rule excludes them.
+        data: the scenario's data files, which are uploaded from anywhere.
+    """
+    selection = Selection()
+    for root in roots:
+        selection.add(_Walk(code, wanted).root(root))
+    too_large = [f"{path} (too many files)" for path in selection.omitted_for(Omission.TOO_LARGE)]
+    selection.data = {file: file.stat().st_size for file in data if file not in selection}
+    too_large += _fit(selection, roots, code, [data, wanted])
+    if too_large:
+        logger.warning(
+            "Not uploaded, since the limit is %s: %s. Other nodes can read these only from a shared folder, "
+            "or from their own copy at a path that the settings name. List what they do not need in "
+            ".rayignore",
+            size_text(MAX_BYTES),
+            format_some_names(too_large),
+        )
+    return selection
+
+
+def size_text(size: int) -> str:
+    """Return a number of bytes in KiB or MiB, rounded up."""
+    return f"{math.ceil(size / 2**20):,} MiB" if size >= 2**23 else f"{math.ceil(size / 2**10):,} KiB"
+
+
+class _TooManyFilesError(Exception):
+    """A folder cannot fit into the upload, whatever the sizes of its files."""
+
+
+class _Walk:
+    """A search of one root that follows links, and takes only the code from a subfolder of too many files."""
+
+    def __init__(self, code: Set[Path], wanted: Set[Path]) -> None:
+        self._code = code
+        self._wanted = code | wanted
+        self._towards_code = _with_parents(code)
+        self._towards_wanted = _with_parents(self._wanted)
+
+    def root(self, root: Path) -> Selection:
+        selection = Selection(folders={root})
+        rules = IgnoreRules.above(root).inside(root)
+        for path in _children(root):
+            part = Selection()
+            try:
+                self._visit(path, rules, {root}, part)
+            except _TooManyFilesError:
+                part = Selection()
+                _Walk(set(filter(Path.is_file, self._code)), set())._visit(path, rules, {root}, part)
+                part.omitted[path] = Omission.TOO_LARGE
+            selection.add(part)
+        return selection
+
+    def _visit(self, path: Path, rules: IgnoreRules, entered: set[Path], selection: Selection) -> None:
+        try:
+            status = path.stat()
+        except OSError:  # a broken link, or a file that was just deleted
+            return
+        is_folder = stat.S_ISDIR(status.st_mode)
+        omission = self._omission(path, status.st_mode, rules)
+        if omission is not None and path not in self._towards_code:
+            selection.omitted[path] = omission
+        elif not is_folder:
+            selection.files[path] = status.st_size
+        elif (real := path.resolve()) not in entered:
+            selection.folders.add(path)
+            inner = (IgnoreRules() if omission is Omission.IGNORED else rules).inside(path)
+            for child in _children(path):
+                self._visit(child, inner, entered | {real}, selection)
+        if len(selection) > MAX_BYTES // BLOCK_BYTES:
+            raise _TooManyFilesError
+
+    def _omission(self, path: Path, mode: int, rules: IgnoreRules) -> Omission | None:
+        is_folder = stat.S_ISDIR(mode)
+        is_wanted = path in self._towards_wanted or not self._wanted.isdisjoint(path.parents)
+        is_uploadable = (is_folder or stat.S_ISREG(mode)) and os.access(path, os.R_OK) and _is_portable(path)
+        is_excluded = any(map(path.match, EXCLUDED_NAMES)) or (
+            is_folder and any(os.path.exists(path / name) for name in EXCLUDED_CONTENTS)
+        )
+        if not is_wanted or not is_uploadable or is_excluded or path == OWN_PACKAGE:
+            return Omission.UNNEEDED
+        return Omission.IGNORED if rules.ignores(path, is_folder=is_folder) else None
+
+
+def _children(folder: Path) -> list[Path]:
+    try:
+        return sorted(folder.iterdir())
+    except OSError:
+        return []
+
+
+def _with_parents(paths: Iterable[Path]) -> set[Path]:
+    return {parent for path in paths for parent in (path, *path.parents)}
+
+
+def _is_portable(path: Path) -> bool:
+    """Return whether Ray's archives can hold the name: it has no backslash, and is valid UTF-8."""
+    return not any(character == "\\" or "\ud800" <= character <= "\udfff" for character in path.name)
+
+
+def _fit(
+    selection: Selection, roots: Collection[Path], code: Set[Path], preferred: Sequence[Set[Path]]
+) -> list[str]:
+    """Omit the largest groups of files until the rest fit, and return their descriptions.
+
+    The ``code`` always stays. The ``preferred`` files come next, in their order, and then other Python files.
+    The remaining files of one type below one subfolder form a group, so that a simulator which reads them all
+    fails instead of running on a part.
+    """
+    sizes = selection.files | selection.data
+    groups: dict[tuple[int, Path], list[Path]] = defaultdict(list)
+    for file in sizes.keys() - code:
+        rank = next((rank for rank, files in enumerate(preferred) if file in files), None)
+        if rank is None:
+            groups[len(preferred) + (file.suffix != ".py"), _pattern_of(file, roots)].append(file)
+        else:
+            groups[rank, file].append(file)
+    costs = {key: sum(max(sizes[file], BLOCK_BYTES) for file in files) for key, files in groups.items()}
+    remaining = MAX_BYTES - sum(sizes[file] for file in sizes.keys() & code)
+    descriptions = []
+    for key in sorted(groups, key=lambda key: (key[0], costs[key], key[1])):
+        if costs[key] <= remaining:
+            remaining -= costs[key]
+            continue
+        files = groups[key]
+        descriptions.append(f"{files[0] if len(files) == 1 else key[1]} ({size_text(costs[key])})")
+        for file in files:
+            selection.data.pop(file, None)
+            selection.files.pop(file, None)
+            selection.omitted[file] = Omission.TOO_LARGE
+    return descriptions[::-1]
+
+
+def _pattern_of(file: Path, roots: Collection[Path]) -> Path:
+    root = next(parent for parent in file.parents if parent in roots)
+    top, *below = file.relative_to(root).parts
+    return (root / top / "**" if below else root) / f"*{file.suffix}"

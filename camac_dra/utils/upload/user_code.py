@@ -1,0 +1,110 @@
+"""Find the user's own modules, as opposed to installed libraries and this package."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from pathlib import Path
+
+OWN_PACKAGE = Path(__file__).resolve().parents[2]
+_SCRIPT = "__main__"
+_STANDARD_LIBRARY = Path(sysconfig.get_path("stdlib")).resolve()
+_FRAMEWORKS = {"camac_dra", "ray", "torch", "numpy", "scipy", "gymnasium"}  # their versions are compared
+_DOTTED_NAME = re.compile(r"(?:unimportable:)?([^\W\d]\w*)[.:][\w<]")  # or Gymnasium's module:id
+
+
+@dataclass(frozen=True)
+class UserCode:
+    """The user's code that a run needs.
+
+    Attributes:
+        import_roots: the folders from which it is imported, in the order of the import path.
+        paths: its files and packages, as far as they are known.
+        installed: the named top-level modules that are installed instead, such as a simulator from a wheel.
+    """
+
+    import_roots: list[Path]
+    paths: set[Path]
+    installed: set[str]
+
+
+def find_user_code(names: Iterable[str]) -> UserCode:
+    """Return the code that dotted ``names`` refer to, and the loaded modules near it. Nothing is imported.
+
+    A loaded module counts if it is below the current folder or the folder of a named module, or beside the
+    main script.
+    """
+    modules = set(filter(None, map(top_level_module, names)))
+    found = [(module, root, path) for module in modules for root, path in _code_of(module)]
+    named = [(root, path) for _, root, path in found if _is_users(path)]
+    folders = [Path.cwd(), *(root for root, _ in named)]
+    script_folder = Path(sys.path[0]).resolve()
+    loaded = [
+        (root, path)
+        for root, path in _loaded_code()
+        if (root == script_folder or any(map(root.is_relative_to, folders))) and _is_users(path)
+    ]
+    order = [Path(entry).resolve() for entry in sys.path]
+    roots = {root for root, _ in named + loaded}
+    return UserCode(
+        sorted(roots, key=lambda root: (order.index(root) if root in order else len(order), root)),
+        {path for _, path in named + loaded},
+        {module for module, _, path in found if _is_installed(str(path))} - _FRAMEWORKS,
+    )
+
+
+def top_level_module(name: str) -> str | None:
+    """Return the first part of a dotted name, or None if ``name`` is none."""
+    match = _DOTTED_NAME.match(name)
+    return None if match is None or os.path.exists(name) else match[1]
+
+
+def _code_of(module: str) -> Iterator[tuple[Path, Path]]:
+    """Yield the import root and the path of a top-level module or package."""
+    if module == _SCRIPT:  # its definitions are pickled, but may read the files beside it
+        script = Path(getattr(sys.modules[_SCRIPT], "__file__", "notebook")).resolve()
+        yield script.parent, script
+    elif (spec := _find_spec(module)) is not None:
+        files = [spec.origin] if spec.has_location and spec.origin else []
+        for location in spec.submodule_search_locations or files:
+            root = Path(location).parent.resolve()
+            path = root / Path(location).name
+            if spec.has_location or any(path.rglob("*.py")):  # any folder passes for a namespace package
+                yield root, path
+
+
+def _find_spec(module: str) -> ModuleSpec | None:
+    try:
+        return find_spec(module)
+    except ValueError:  # a loaded module without a spec
+        return None
+
+
+def _loaded_code() -> Iterator[tuple[Path, Path]]:
+    """Yield the import root and the file of each loaded module that can be imported by its name."""
+    for name, module in sys.modules.copy().items():
+        file = getattr(module, "__dict__", {}).get("__file__")  # `getattr` would load a lazy module
+        if not isinstance(file, str) or name.startswith("__") or _is_installed(file):
+            continue
+        path = Path(file)
+        depth = name.count(".") + (path.stem == "__init__")
+        if path.is_file() and depth < len(path.parents):
+            relative = path.relative_to(path.parents[depth])
+            if relative.parts[0].partition(".")[0] == name.partition(".")[0]:
+                root = path.parents[depth].resolve()
+                yield root, root / relative
+
+
+def _is_users(path: Path) -> bool:
+    is_library = _is_installed(str(path)) or path.is_relative_to(_STANDARD_LIBRARY)
+    return not (is_library or path.is_relative_to(OWN_PACKAGE))
+
+
+def _is_installed(file: str) -> bool:
+    return "site-packages" in file or "dist-packages" in file

@@ -1,0 +1,160 @@
+"""A worker reads the driver's files, or fails."""
+
+import glob
+import json
+from pathlib import Path
+
+import pytest
+
+from camac_dra.environment.dynamics_api import dynamics_class
+from camac_dra.environment.foreign.factory import ForeignFactory
+from camac_dra.utils.config.config_file import read_config_file
+from camac_dra.utils.config.config_loader import build_config, import_callable
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
+from camac_dra.utils.upload import manifest
+from camac_dra.utils.upload.local_files import Severity, differences, local_copy, with_local_paths
+
+
+def read(path):
+    return Path(path).expanduser().read_text()
+
+
+@pytest.mark.parametrize(
+    "form", ["{}/data/fee.txt", "data/fee.txt", "../project/data/fee.txt", "~/data/fee.txt"]
+)
+def test_named_file_in_the_folder_is_read_from_the_upload(project, monkeypatch, form):
+    monkeypatch.setenv("HOME", str(project.folder))
+    project.write({"data/fee.txt": "new"})
+    path = form.format(project.folder)
+    project.upload({"file": path})
+    project.become_worker(own_files={"data/fee.txt": "stale"})
+    assert read(local_copy(path)) == "new"
+    assert differences() == []
+
+
+def test_folders_patterns_and_nested_options_are_read_from_the_upload(project):
+    project.write({"data/fee.txt": "new"})
+    data = project.folder / "data"
+    options = {
+        "folder": f"{data}/",
+        "days": ({"a": [data / "fee.txt"]},),
+        "all": f"{data}/*.txt",
+        "n": "data",
+    }
+    project.upload(options)
+    project.become_worker(own_files={"data/fee.txt": "stale"})
+    local = with_local_paths(options)
+    assert read(local["folder"] + "fee.txt") == "new"
+    assert local["days"][0]["a"][0].read_text() == "new"
+    assert list(map(read, glob.glob(local["all"]))) == ["new"]
+    assert local["n"] == "data"
+
+
+def test_factories_and_scenarios_get_the_local_paths(project):
+    code = """
+from pathlib import Path
+from camac_dra.environment.dynamics_api import Dynamics
+
+def Depot(file):
+    return Path(file).read_text()
+
+class Yard(Dynamics):
+    class Settings(Dynamics.Settings):
+        file: str
+"""
+    project.write({"depot.py": code, "fee.txt": "new"})
+    options = {"file": str(project.folder / "fee.txt")}
+    problem = build_config().environment.with_value("dynamics.kind", "depot.Yard")
+    problem = problem.with_value("dynamics.options", options)
+    project.upload(options)
+    scenario = dynamics_class(problem)
+    project.become_worker(own_files={"fee.txt": "stale"})
+    assert ForeignFactory("depot.Depot", options).make() == "new"
+    assert read(scenario.options_of(problem).file) == "new"
+
+
+@pytest.mark.parametrize("name", ["../outside/fee.txt", "ignored.txt", ".hidden", "runs/fee.txt"])
+@pytest.mark.parametrize("is_absolute", [False, True])
+@pytest.mark.parametrize(("own", "problem"), [("new", None), ("stale", "differs from"), (None, "is missing")])
+def test_named_file_outside_the_upload_is_compared(project, name, is_absolute, own, problem):
+    project.write({name: "new", ".gitignore": "ignored.txt"})
+    absolute = str((project.folder / name).resolve())
+    path = absolute if is_absolute else name
+    assert project.upload({"files": [path]}) == {"depot.py"}
+    assert f"compared with each node's own copy: {absolute!r}" in project.summary
+    project.become_worker(own_files=own and {name: own})
+    if problem is None:
+        assert (differences(), read(local_copy(path))) == ([], "new")
+    else:
+        assert [each.severity for each in differences()] == [Severity.ERROR if own else Severity.ERROR_ON_USE]
+        with pytest.raises(ConfigurationError, match=f"On .*: {absolute} {problem}"):
+            local_copy(path)
+
+
+@pytest.mark.parametrize("name", ["../outside", "data"])
+def test_named_folder_that_is_not_uploaded_whole_is_compared(project, name):
+    project.write({f"{name}/a.csv": "new", f"{name}/b.txt": "", ".gitignore": "*.csv"})
+    path = str((project.folder / name).resolve())
+    project.upload({"folder": path})
+    project.become_worker(own_files={f"{name}/a.csv": "stale", f"{name}/b.txt": ""})
+    with pytest.raises(ConfigurationError, match=f"{path}/a.csv differs from the driver's file"):
+        local_copy(path)
+
+
+@pytest.mark.parametrize(("limit", "warning"), [(10, "has '1.log', '2.log'"), (0, "exceeds")])
+def test_folder_with_other_names_or_too_many_files_gives_a_warning(project, monkeypatch, limit, warning):
+    monkeypatch.setattr(manifest, "MAX_COMPARED_FILES", limit)
+    project.write({"../outside/1.log": ""})
+    path = str(project.folder.with_name("outside"))
+    project.upload({"logs": path})
+    project.become_worker(own_files={"../outside/2.log": ""})
+    (difference,) = differences()
+    assert warning in difference.text
+    assert local_copy(path) == path
+
+
+def test_shared_disk_keeps_outputs_in_place_and_gives_what_stayed_behind(project):
+    project.write({"events.log": "", "../outside/events.log": "", "big/a.csv": "1", ".gitignore": "big"})
+    logs = [str(project.folder / "events.log"), str(project.folder.with_name("outside") / "events.log")]
+    project.upload({"logs": logs})
+    project.become_worker(shared=True)
+    assert with_local_paths(logs) == logs
+    assert read("big/a.csv") == "1"
+
+
+def test_own_copy_of_what_stayed_behind_is_never_linked(project):
+    project.write({"big/a.csv": "new", ".gitignore": "big"})
+    project.upload()
+    project.become_worker(own_files={"big/a.csv": "stale"})
+    assert differences() == []
+    assert not Path("big").exists()
+
+
+def test_only_the_original_counts_as_shared(tmp_path):
+    now = manifest.Original.of(tmp_path)
+    before = manifest.Original(now.path, now.inode, now.changed_ns - 10)
+    assert before.is_shared(since_ns=now.changed_ns - 5), "an output that this run has written to"
+    assert not before.is_shared(since_ns=now.changed_ns + 5), "a cloned disk, edited before the run"
+    assert not manifest.Original(now.path, now.inode + 1, now.changed_ns).is_shared(since_ns=0)
+
+
+@pytest.mark.parametrize("own", ["FEE = 1", "FEE = 3"])
+def test_installed_simulator_is_compared(project, monkeypatch, own):
+    files = {"../outside/site-packages/yard/__init__.py": "Yard = dict"}
+    project.write(files | {"../outside/site-packages/yard/fees.py": "FEE = 1"})
+    monkeypatch.syspath_prepend(project.folder.with_name("outside") / "site-packages")
+    assert project.upload(factory="yard.Yard") == set()
+    project.become_worker(own_files=files | {"../outside/site-packages/yard/fees.py": own})
+    if own == "FEE = 1":
+        assert import_callable("yard.Yard", "environment.factory") is dict
+    else:
+        with pytest.raises(ConfigurationError, match="the installed yard differs from the driver's"):
+            import_callable("yard.Yard", "environment.factory")
+
+
+def test_ray_job_stores_paths_that_the_next_job_can_read(project, monkeypatch):
+    project.write({"sim/depot.yaml": "environment: {factory_options: {a: ./fee.txt, b: ../../outside/b}}"})
+    monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": {"working_dir": "gcs://a.zip"}}))
+    options = read_config_file("sim/depot.yaml")[0]["environment"]["factory_options"]
+    assert options == {"a": "sim/fee.txt", "b": str(project.folder.with_name("outside") / "b")}

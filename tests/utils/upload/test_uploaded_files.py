@@ -1,0 +1,164 @@
+"""Which of the user's files are uploaded, and what the run says of them."""
+
+import importlib
+import json
+import os
+import random
+import subprocess
+import sys
+import types
+
+import pytest
+
+from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
+from camac_dra.utils.upload import selection
+
+KIB = "x" * 1024
+
+
+@pytest.fixture
+def small_limit(monkeypatch):
+    monkeypatch.setattr(selection, "MAX_BYTES", 100 * 1024)
+
+
+def test_folder_of_the_simulator_is_uploaded_without_runs_environments_and_hidden_files(project):
+    kept = {"fee.txt", "parts/truck.py", "data/2024/demand é's.csv"}
+    left = {
+        *(".env", ".git/config", "data/.secret", "runs/a/weights.pt", "parts/__pycache__/truck.pyc"),
+        *(
+            "old/a/provenance.json",
+            "env/pyvenv.cfg",
+            "conda/conda-meta/history",
+            "ray_bootstrap_key.pem",
+        ),
+    }
+    project.write(dict.fromkeys(kept | left, "1"))
+    (project.folder / "logs").mkdir()
+    os.mkfifo(project.folder / "pipe")
+
+    assert project.upload() == {"depot.py", *kept}
+    assert {path.name for path in project.work.rglob(".*")} == {".upload_time"}
+    assert (project.work / "logs").is_dir()
+    assert f"Uploaded camac-dra, 4 files of {project.folder} (1 KiB: " in project.summary
+    assert "'fee.txt'" in project.summary
+
+
+def test_folder_without_the_users_code_gives_only_the_named_files(project):
+    project.write({"diary.txt": "1", "maps/a.csv": "1", "maps/b.csv": "1", "days/1.csv": "1"})
+    assert project.upload(factory=None) == set()
+    assert project.summary == "Uploaded camac-dra"
+    assert project.runtime_env["working_dir"], "or workers would import their own copy of the current folder"
+
+    options = {"map": "maps/a.csv", "days": "days/*.csv"}
+    assert project.upload(options, factory="pettingzoo.make") == {"maps/a.csv", "days/1.csv"}
+
+
+def test_ignored_files_stay_behind_and_are_named(project):
+    project.write({".gitignore": "*.log\nbig/\n", ".rayignore": "video.mp4", "a.log": "", "big/a": ""})
+    project.write({"video.mp4": "", "fee.txt": ""})
+    assert project.upload() == {"depot.py", "fee.txt"}
+    (line,) = (line for line in project.summary.splitlines() if ".gitignore" in line)
+    assert all(name in line for name in ("a.log", "big", "video.mp4"))
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_ignore_rules_agree_with_git(project, seed):
+    rng = random.Random(seed)
+    names = ("a", "b", "a.csv", "b.csv", "c d.txt", "#e")
+    patterns = (*names, "*.csv", "*/a", "**/b", "a/", "b/*", "/a.csv", "?", "[ab].csv", "a/**", "\\#e", "x\\")
+    files = {"/".join([*rng.choices("ab", k=rng.randrange(3)), rng.choice(names[2:])]) for _ in range(12)}
+    project.write(dict.fromkeys(files, ""))
+    subprocess.run(["git", "init", "-q", ".."], check=True)
+    for file in ("../.git/info/exclude", "../.gitignore", ".gitignore", "a/.gitignore"):
+        lines = [rng.choice(["", "", "!"]) + rng.choice(patterns) for _ in range(rng.randrange(3))]
+        project.write({file: rng.choice(["\n", "\r\n"]).join([*lines, ""])})
+    command = ["git", "-c", "core.excludesFile=/dev/null", "ls-files", "-z", "-o", "--exclude-standard"]
+    listed = subprocess.run(command, check=True, capture_output=True, text=True).stdout.split("\0")
+    assert project.upload() == {"depot.py"} | (files & set(listed))
+
+
+def test_code_is_uploaded_even_from_an_ignored_folder(project):
+    project.write({"../.git/HEAD": "", "../.gitignore": "project/\n*.txt", ".gitignore": "env/\nlibfast.py"})
+    project.write({"env/__init__.py": "import libfast", "env/fee.txt": "1", "libfast.py": ""})
+    importlib.import_module("env")
+    assert project.upload(factory="env.Depot") == {"depot.py", "env/__init__.py", "env/fee.txt", "libfast.py"}
+
+
+def test_links_are_followed_but_not_in_circles(project):
+    project.write({"../outside/a.csv": "1"})
+    (project.folder / "data").symlink_to("../outside")
+    (project.folder / "data" / "again").symlink_to(".")
+    (project.folder / "broken").symlink_to("nowhere")
+    assert project.upload() == {"depot.py", "data/a.csv"}
+
+
+def test_programs_stay_executable(project):
+    project.write({"engine": "#!/bin/sh"})
+    (project.folder / "engine").chmod(0o755)
+    project.upload()
+    assert os.access(project.work / "engine", os.X_OK)
+
+
+@pytest.mark.usefixtures("small_limit")
+def test_largest_files_stay_behind_together_with_their_kind(project, caplog):
+    project.write({"fee.txt": "1", "video.mp4": 200 * KIB, "days/1.csv": "1", "days/2/3.csv": 99 * KIB})
+    project.write({"named.bin": 60 * KIB, "other.dat": 50 * KIB})
+    assert project.upload({"file": "named.bin"}) == {"depot.py", "fee.txt", "named.bin"}
+    assert "Not uploaded, since the limit is 100 KiB" in caplog.text
+    for text in ("video.mp4 (200 KiB)", "days/**/*.csv (103 KiB)", "other.dat (50 KiB)"):
+        assert text in caplog.text
+
+
+@pytest.mark.usefixtures("small_limit")
+def test_search_gives_up_on_a_folder_with_too_many_files(project, caplog):
+    project.write({f"images/{number}.{number}": "" for number in range(30)} | {"fee.txt": "1"})
+    assert project.upload() == {"depot.py", "fee.txt"}
+    assert "images (too many files)" in caplog.text
+
+
+@pytest.mark.usefixtures("small_limit")
+def test_data_files_are_uploaded_from_anywhere_while_they_fit(project, caplog):
+    project.write({"../outside/small.csv": 50 * KIB, "../outside/large.csv": 70 * KIB})
+    small, large = (str(project.folder.with_name("outside") / f"{name}.csv") for name in ("small", "large"))
+    project.upload(factory=None, files=[large, small])
+    assert [file.name for file in project.work.parent.rglob("*.csv")] == ["small.csv"]
+    assert f"{large} (70 KiB)" in caplog.text
+    assert f"compared with each node's own copy: {large!r}" in project.summary
+
+
+@pytest.mark.parametrize("folder", ["src", "../outside"])
+def test_module_on_the_import_path_travels_with_its_data(project, monkeypatch, folder):
+    project.write({f"{folder}/yard.py": "", f"{folder}/fee.txt": "1"})
+    monkeypatch.syspath_prepend(project.folder / folder)
+    project.upload(factory="yard.Yard")
+    on_worker = project.work / project.runtime_env["env_vars"]["PYTHONPATH"]
+    assert {file.name for file in on_worker.iterdir()} == {"yard.py", "fee.txt"}
+
+
+def test_home_folder_gives_only_the_subfolder_with_the_code(project, monkeypatch):
+    project.write({"yard/yard.py": "", "yard/fee.txt": "1", "taxes.pdf": ""})
+    monkeypatch.setenv("HOME", str(project.folder))
+    monkeypatch.syspath_prepend(project.folder / "yard")
+    assert project.upload(factory="yard.Yard") == {"yard/yard.py", "yard/fee.txt"}
+
+
+def test_script_that_defines_the_simulator_brings_its_folder(project, monkeypatch):
+    project.write({"script.py": "", "fee.txt": "1"})
+    script = types.ModuleType("__main__")
+    script.__file__ = "script.py"
+    monkeypatch.setitem(sys.modules, "__main__", script)
+    assert "fee.txt" in project.upload(factory="__main__.Depot")
+
+
+def test_ray_job_keeps_its_working_directory_modules_and_import_path(project, monkeypatch):
+    copy = project.folder / "working_dir_files" / "_ray_pkg_1"
+    project.write({copy / "src" / "yard.py": ""})
+    monkeypatch.chdir(copy)
+    monkeypatch.syspath_prepend(copy / "src")
+    job = {"working_dir": "gcs://a.zip", "py_modules": ["gcs://b.zip"], "env_vars": {"PYTHONPATH": "/opt"}}
+    monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": job}))
+    project.upload(factory="yard.Yard")
+    assert "working_dir" not in project.runtime_env
+    assert project.runtime_env["py_modules"][0] == "gcs://b.zip"
+    assert project.runtime_env["py_modules"][1].endswith("camac_dra")
+    assert project.runtime_env["env_vars"] == {"PYTHONPATH": f"src{os.pathsep}/opt"}
