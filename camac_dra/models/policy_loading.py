@@ -36,7 +36,13 @@ from camac_dra.models.run_status import TrainingStatus, training_status
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
-from camac_dra.utils.config.code_settings import Trust, is_within, stored_config, untrusted_code
+from camac_dra.utils.config.code_settings import (
+    Trust,
+    is_within,
+    stored_config,
+    untrusted_code,
+    with_loaded_code_trusted,
+)
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.config.config_loader import import_callable, with_placeholders
 from camac_dra.utils.config.validation import plain, plain_settings
@@ -336,7 +342,7 @@ def saved_config(
 
     No code that it names is imported here. All of it must be trusted (see `untrusted_code`), except a model
     class that is already imported, and the settings or sections that the caller lists as ``unused``. Those
-    cannot be imported from the result unless they are trusted.
+    cannot be imported from the result unless they are trusted; see also `with_loaded_code_trusted`.
 
     Raises:
         CheckpointError: the configuration is not a mapping, or names untrusted code.
@@ -357,7 +363,7 @@ def saved_config(
     needed = {path: code for path, code in untrusted.items() if not any(is_within(path, s) for s in unused)}
     if needed:
         raise CheckpointError(f"{name}: {_refusal(needed)}")
-    return config
+    return with_loaded_code_trusted(config, untrusted)
 
 
 def _refusal(untrusted: Mapping[str, Any]) -> str:

@@ -79,7 +79,7 @@ def test_algorithm_trains_and_its_saved_policy_takes_the_same_actions(
     assert set(conflicts["gave_way"]) == {f"agent_{number}" for number in range(4)}
     assert 0.0 < max(conflicts["gave_way"].values()) <= 1.0
 
-    policy = load_policy(tmp_path / "trained", trust=True)
+    policy = load_policy(tmp_path / "trained")
     assert policy.config is not None
     assert policy.config.training.normalize_observations  # as ObservationScaling had it
     assert policy.config.environment.mechanism == "tests.rllib.small.smallest_first"

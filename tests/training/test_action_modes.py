@@ -151,7 +151,7 @@ def test_unseeded_policies_sample_independently(run):
 
 @pytest.mark.slow
 def test_sampled_actions_differ_between_batches_of_episodes(run):
-    policy = load_policy(run, trust=True)
+    policy = load_policy(run)
     returns = run_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import hashlib
+import importlib
 import json
 import shlex
 import shutil
 import sys
 import tarfile
 from collections.abc import Callable, Iterator
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 
@@ -214,6 +215,24 @@ def test_trusted_code_does_not_run_with_untrusted_options(run: Path) -> None:
     config = saved_config(text, "run", {KIND: NAME}, unused=("environment",))
     with pytest.raises(CheckpointError, match="it or its options come from a checkpoint that is not trusted"):
         VectorEnvironment(config.environment)
+
+
+@pytest.mark.parametrize(
+    ("values", "is_usable"),
+    [
+        ({KIND: NAME}, True),
+        ({KIND: NAME, "environment.dynamics.options": {"part": "another.Class"}}, False),
+        ({KIND: f"{MODULE}.SyntheticDynamics"}, False),
+        ({"environment.reward_fn": "shutil.copyfile"}, False),
+    ],
+)
+def test_a_policys_environment_may_use_what_the_program_itself_defines(
+    run: Path, values: dict[str, Any], is_usable: bool
+) -> None:
+    store(run, values)
+    importlib.import_module(MODULE)
+    with nullcontext() if is_usable else pytest.raises(CheckpointError, match="not trusted"):
+        assert type(VectorEnvironment(load_policy(run).config.environment).dynamics).__module__ == MODULE
 
 
 def test_an_override_trusts_only_its_own_value(run: Path) -> None:

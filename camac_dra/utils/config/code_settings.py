@@ -12,6 +12,7 @@ from camac_dra.utils.config.config_loader import build_config, import_path
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName, importing_only
 from camac_dra.utils.schema import TWO_NAMES, Config
+from camac_dra.utils.upload.user_code import is_loaded_user_code
 
 Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
 
@@ -57,6 +58,15 @@ def untrusted_code(config: Config, overrides: Mapping[str, Any] | None, trust: T
         and not _is_supplied(path, value, overrides or {})
         and not callable(config.value_at(path))
     }
+
+
+def with_loaded_code_trusted(config: Config, untrusted: Mapping[str, Any]) -> Config:
+    """Return a `stored_config` that may use the user's own, already imported code, if no text goes to it."""
+    for path, companions in CODE_SETTINGS.items():
+        names = [str(name) for name in iter_strings(untrusted.get(path))]
+        if names and all(map(is_loaded_user_code, names)) and untrusted.keys().isdisjoint(companions):
+            config = config.with_value(path, names if isinstance(untrusted[path], list) else names[0])
+    return config
 
 
 def _importable_code(config: Config) -> dict[str, Any]:

@@ -59,6 +59,14 @@ def find_user_code(names: Iterable[str]) -> UserCode:
     )
 
 
+def is_loaded_user_code(name: str) -> bool:
+    """Return whether a dotted name is defined in one of the user's own modules that is already imported."""
+    parent, _, attribute = name.rpartition(".")
+    contents = getattr(sys.modules.get(parent), "__dict__", {})
+    is_defined = getattr(contents.get(attribute), "__module__", None) == parent
+    return is_defined and "__file__" in contents and _is_users(Path(contents["__file__"]).resolve())
+
+
 def top_level_module(name: str) -> str | None:
     """Return the first part of a dotted name, or None if ``name`` is none."""
     match = _DOTTED_NAME.match(name)
