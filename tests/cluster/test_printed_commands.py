@@ -17,8 +17,10 @@ ON_ITS_OWN_LINE = re.compile(rf"^[ #]*(?:\w+=\S+ )*({LAUNCHER}.+)$", re.MULTILIN
 IN_BACKTICKS = re.compile(rf"`({LAUNCHER}[^`\n]+)`")
 # Programs print their arguments. With failglob, bare brackets are an error, as they are in zsh.
 PRELUDE = "shopt -s failglob\n" + "".join(
-    f"{name}() {{ printf '%s\\0' {name} \"$@\"; }}\n" for name in ("ray", "sbatch", "python", "tensorboard")
+    f"{name}() {{ printf '%s\\0' {name} \"$@\"; }}\n"
+    for name in ("ray", "sbatch", "python", "tensorboard")
 )
+OWN_SIMULATOR = "../camac-dra/"  # test_launchers.py runs these commands on real nodes
 URL = "s3://BUCKET/runs?endpoint_override=HOST:PORT&scheme=http"
 
 
@@ -33,7 +35,7 @@ def printed_commands():
             each for each in IN_BACKTICKS.findall(text) if not re.fullmatch(rf"{LAUNCHER}-\S+", each)
         )
     opt_in = shlex.join(["sbatch", *CAN_WAIT])  # submits a user's own job; tested on a real Slurm
-    return sorted(command for command in found if not command.startswith(opt_in))
+    return sorted(each for each in found if not each.startswith(opt_in) and OWN_SIMULATOR not in each)
 
 
 def through_shell(command):

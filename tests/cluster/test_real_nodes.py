@@ -12,6 +12,7 @@ import pytest
 
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.utils.config.config_loader import build_config
+from tests.cluster.depot import write_depot
 from tests.cluster.jobs import (
     ON_CLUSTER,
     RUN,
@@ -200,6 +201,17 @@ def test_unsatisfiable_job_is_rejected_without_creating_files(cluster, options, 
     assert code == 2, output
     assert message in output.splitlines()[-1]
     assert not (cluster.home() / PROJECT / "refused").exists()
+
+
+def test_file_outside_the_upload_that_differs_on_one_node_ends_the_run(cluster):
+    for node, fee in enumerate("113", 1):
+        (cluster.home(node) / "fee.txt").write_text(fee)
+    write_depot(cluster.home() / "depot", agents=2, bonus=0, fee=1)
+    options = "--config depot.yaml --environment.factory_options.config.fee /root/fee.txt --num_workers 1"
+    code, output = cluster.run(1, f"cd ~/depot; PYTHONPATH=~/{PROJECT} {RUN} {options} {ON_CLUSTER}")
+    assert code == 2, output
+    assert "error: On n3 (10.77.0.3): /root/fee.txt differs from the driver's file" in output
+    assert not list((cluster.home() / "depot").glob("runs/*"))
 
 
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
