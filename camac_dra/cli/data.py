@@ -150,7 +150,7 @@ def check_output_files(config: Config, schedule: str | None, json: str | None) -
     """
     from camac_dra.environment.dynamics_api import dynamics_class
     from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
-    from camac_dra.utils.shipping import data_files
+    from camac_dra.utils.data_files import data_files
 
     in_use = data_files(config)
     if schedule is not None:

@@ -58,6 +58,7 @@ from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import trust_arguments
+from camac_dra.utils.data_files import data_digests, option_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
@@ -65,7 +66,6 @@ from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.page import PageSection
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.shipping import data_digests, option_digests
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}

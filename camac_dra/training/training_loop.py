@@ -49,6 +49,7 @@ from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.data_files import data_digests, option_digests
 from camac_dra.utils.errors import (
     ClusterError,
     ConfigurationError,
@@ -60,7 +61,6 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
-from camac_dra.utils.shipping import data_digests, option_digests
 from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down

@@ -80,7 +80,19 @@ def import_object(path: str, setting: str) -> Any:
     """
     check_importable(path, setting)
     prepare_import(path)
-    return _resolve(path)
+    with exit_as_error():
+        return _resolve(path)
+
+
+@contextmanager
+def exit_as_error() -> Iterator[None]:
+    """Raise `RuntimeError` if the block's code calls `sys.exit`, as a worker would seem lost."""
+    try:
+        yield
+    except SystemExit as error:
+        if getattr(error, "is_ray_terminate", False):  # Ray's answer to SIGTERM
+            raise
+        raise RuntimeError(f"called sys.exit({error.code!r})").with_traceback(error.__traceback__) from None
 
 
 def is_at_path(value: object, path: str) -> bool:

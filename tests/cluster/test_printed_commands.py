@@ -17,8 +17,7 @@ ON_ITS_OWN_LINE = re.compile(rf"^[ #]*(?:\w+=\S+ )*({LAUNCHER}.+)$", re.MULTILIN
 IN_BACKTICKS = re.compile(rf"`({LAUNCHER}[^`\n]+)`")
 # Programs print their arguments. With failglob, bare brackets are an error, as they are in zsh.
 PRELUDE = "shopt -s failglob\n" + "".join(
-    f"{name}() {{ printf '%s\\0' {name} \"$@\"; }}\n"
-    for name in ("ray", "sbatch", "python", "tensorboard")
+    f"{name}() {{ printf '%s\\0' {name} \"$@\"; }}\n" for name in ("ray", "sbatch", "python", "tensorboard")
 )
 OWN_SIMULATOR = "../camac-dra/"  # test_launchers.py runs these commands on real nodes
 URL = "s3://BUCKET/runs?endpoint_override=HOST:PORT&scheme=http"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import re
+import sys
 import traceback
 from pathlib import Path
 from typing import Any
@@ -76,6 +77,19 @@ def test_the_users_file_is_found_wherever_a_node_keeps_it(folder: str) -> None:
     frames = "".join(f'  File "{file}", line 7, in make\n' for file in files)
     trace = f"Traceback (most recent call last):\n{frames}OSError: no licence"
     assert original_error(trace) == f"OSError: no licence ({folder}/depot.py, line 7)"
+
+
+@pytest.mark.parametrize("code", ["def Depot():\n    exit('no licence')", "\nexit('no licence')"])
+def test_code_that_exits_has_failed_like_code_that_raises(tmp_path, monkeypatch, code: str) -> None:
+    (tmp_path / "exits.py").write_text(f"from sys import exit\n{code}")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(FactoryError, match="no licence") as caught:
+        ForeignFactory("exits.Depot", {}, LENGTH).make()
+    sys.modules.pop("exits", None)
+    trace = "".join(traceback.format_exception(caught.value))
+    assert (
+        original_error(trace) == f"RuntimeError: called sys.exit('no licence') ({tmp_path}/exits.py, line 3)"
+    )
 
 
 def test_a_missing_module_is_named_without_a_line_of_ours() -> None:

@@ -19,10 +19,10 @@ from camac_dra.utils import ConfigLoader
 from camac_dra.utils.config import config_loader
 from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.config.config_loader import as_yaml, build_config, check_storable
+from camac_dra.utils.data_files import option_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.schema.yaml_format import dump_yaml
-from camac_dra.utils.shipping import option_digests
 
 OPTIONS = "environment.factory_options"
 KEPT = [

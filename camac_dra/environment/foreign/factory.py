@@ -39,7 +39,7 @@ from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
-from camac_dra.utils.imports import check_importable
+from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
@@ -226,7 +226,8 @@ class ForeignFactory:
         factory = self._load()
         options = with_local_paths(dict(self.options))
         try:
-            return call_factory(factory, {**options, **arguments}, current_placement())
+            with exit_as_error():
+                return call_factory(factory, {**options, **arguments}, current_placement())
         except Exception as error:  # third-party code may raise anything
             _check_installed(self.path, error)
             listed = ", ".join(f"{name}={value!r}" for name, value in self.options.items())

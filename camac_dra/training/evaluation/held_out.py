@@ -22,10 +22,10 @@ from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.environment.settings import generators
 from camac_dra.training.evaluation.episodes import batch_seed
 from camac_dra.utils.config.code_settings import iter_strings
+from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.scenarios import KINDS
-from camac_dra.utils.shipping import data_digests
 
 
 @dataclass(frozen=True)

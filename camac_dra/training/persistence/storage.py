@@ -32,11 +32,11 @@ from camac_dra.training.persistence.stores import Store, check_no_credentials, i
 from camac_dra.utils.config.code_settings import stored_config
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.data_files import data_digests, replaced
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.shipping import data_digests, replaced
 
 LOCATION_SETTINGS = ("name", "output_dir")
 # Settings that describe the machines or the session, so they are not part of a run's identity.

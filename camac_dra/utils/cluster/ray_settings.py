@@ -98,7 +98,7 @@ def join_ray(address: str, files: Iterable[str] = (), configs: Sequence[Config] 
     """
     import ray
 
-    from camac_dra.utils.upload.packing import packed
+    from camac_dra.utils.cluster.packing import packed
 
     set_environment_defaults()
     if has_token():

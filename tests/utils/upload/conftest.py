@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
+from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.upload import local_files
-from camac_dra.utils.upload.packing import packed
 
 
 class Project:

@@ -13,11 +13,11 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
+from camac_dra.utils.data_files import data_files
 from camac_dra.utils.errors import format_some_names
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.job_paths import job_environment
 from camac_dra.utils.schema import Config
-from camac_dra.utils.shipping import data_files
 from camac_dra.utils.upload.layout import Layout
 from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_digest
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
@@ -77,7 +77,7 @@ def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterato
 
 def _omitted(layout: Layout, selection: Selection) -> dict[str, Original]:
     """Return what a node may link to. Without this package and bytecode, it imports what was uploaded."""
-    omitted = {}
+    omitted: dict[str, Original] = {}
     for path in selection.omitted:
         if path not in selection and path != OWN_PACKAGE and path.name != "__pycache__":
             with suppress(OSError):
