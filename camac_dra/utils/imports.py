@@ -90,7 +90,7 @@ def exit_as_error() -> Iterator[None]:
     try:
         yield
     except SystemExit as error:
-        if getattr(error, "is_ray_terminate", False):  # Ray's answer to SIGTERM
+        if hasattr(error, "ray_terminate_msg"):  # Ray's answer to SIGTERM
             raise
         raise RuntimeError(f"called sys.exit({error.code!r})").with_traceback(error.__traceback__) from None
 

@@ -24,6 +24,7 @@ from camac_dra.training.evaluation.workers import own_workers
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.worker_start import constructor_failure, original_error
 from camac_dra.utils.errors import BusClosedError, FactoryError, FleetError, WorkerStartError
+from camac_dra.utils.imports import exit_as_error
 from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import make_config
@@ -90,6 +91,13 @@ def test_code_that_exits_has_failed_like_code_that_raises(tmp_path, monkeypatch,
     assert (
         original_error(trace) == f"RuntimeError: called sys.exit('no licence') ({tmp_path}/exits.py, line 3)"
     )
+
+
+def test_a_worker_that_ray_terminates_in_a_constructor_still_exits() -> None:
+    from ray._raylet import raise_sys_exit_with_custom_error_message as on_sigterm
+
+    with pytest.raises(SystemExit, match="1"), exit_as_error():
+        on_sigterm("SIGTERM", exit_code=1)
 
 
 def test_a_missing_module_is_named_without_a_line_of_ours() -> None:
