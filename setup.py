@@ -104,7 +104,6 @@ setup(
         "pillow>=10",
         "rich>=14",
         "psutil>=7",
-        "pathspec>=1.0",
         "urllib3>=2.2",  # the first with HTTPResponse.read1
     ],
     extras_require={**ENVIRONMENTS, "onnx": ONNX, "test": TEST, "dev": DEV},

@@ -3,4 +3,5 @@
 working_dir: .
 excludes:
   - ".?*"  # hidden files; ".*" would match the folder itself
-  - runs/
+  - /runs/
+  - site-packages/  # the bulk of any other virtual environment

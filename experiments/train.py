@@ -31,7 +31,7 @@ from camac_dra.utils.cluster.ray_internals import saved_address
 from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.config.config_file import SHIPPED, read_config_file
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.job_paths import keep_outputs_at_home
+from camac_dra.utils.job_paths import mark_as_submitted
 from camac_dra.utils.time_limit import duration
 from camac_dra.utils.upload.user_code import top_level_module
 
@@ -62,30 +62,48 @@ def _with_inputs(arguments: list[str], change: Callable[[str], str]) -> list[str
     return changed
 
 
+def _words(arguments: list[str]) -> list[str]:
+    return [word for argument in arguments for word in argument.split("=", 1)]
+
+
 def config_file(arguments: list[str]) -> Path | None:
     """Return the configuration file that the arguments name, if it exists."""
-    words = [word for argument in arguments for word in argument.split("=", 1)]
-    names = [name for option, name in pairwise(words) if option in CONFIG_OPTIONS]
+    names = [name for option, name in pairwise(_words(arguments)) if option in CONFIG_OPTIONS]
     files = [SHIPPED.get(name, Path(name).expanduser().absolute()) for name in names]
     return next(filter(os.path.isfile, files), None)
 
 
 def code_folder(arguments: list[str]) -> Path | None:
-    """Return the folder with a module that the arguments, their configuration or a stored run name.
+    """Return the folder with a module that the arguments, their configuration or a trusted run name.
 
-    The configuration's folder comes first, then those around it up to the current one, then the project.
+    The configuration's folder comes first, then those around it, the folder in which the run was trained, the
+    current one and the project.
     """
-    words = [word for argument in arguments for word in argument.split("=", 1)]
+    words = _words(arguments)
     config = config_file(arguments)
-    for file in filter(None, [config, *(Path(word, "config.yaml") for word in words)]):
+    runs = _stored_runs(words) if "--trust" in words else {}
+    for file in filter(None, [config, *runs]):
         with suppress(ConfigurationError):  # the command reports it
             words += iter_strings(read_config_file(file)[0])
     modules = {top_level_module(word) for word in words} - {None, "camac_dra"}
     around = [folder for folder in (config.parents if config else ()) if folder.is_relative_to(Path.cwd())]
-    for folder in (*around, Path.cwd(), PROJECT):
+    earlier = [folder for folders in runs.values() for folder in folders]
+    for folder in (*around, *reversed(earlier), Path.cwd(), PROJECT):
         if any((folder / f"{name}.py").is_file() or any(folder.glob(f"{name}/*.py")) for name in modules):
             return folder
     return None
+
+
+def _stored_runs(words: list[str]) -> dict[Path, list[Path]]:
+    """Return the folders in which each run among ``words`` was trained, by its configuration file."""
+    # This loads torch, which a new run does only after starting its baselines.
+    from camac_dra.training.persistence.run_directory import CONFIG, find_run_directory, read_sessions
+
+    runs = filter(None, map(find_run_directory, filter(os.path.isdir, words)))
+    return {
+        run / CONFIG: [Path(session["folder"]) for session in read_sessions(run) if "folder" in session]
+        for run in runs
+    }
 
 
 def prepare_submitted(arguments: list[str]) -> list[str]:
@@ -93,13 +111,13 @@ def prepare_submitted(arguments: list[str]) -> list[str]:
     host = socket.gethostname()
     if (config := config_file(arguments)) is not None:
         age = duration(max(time.time() - config.stat().st_mtime, 0.0))
-        print(f"Configuration: {host}:{config}, last edited {age} ago. `ray rsync-up` updates it", flush=True)
+        print(f"Configuration: {host}:{config}, last edited {age} ago. To update it, sync first", flush=True)
     folder = code_folder(arguments)
     if folder is None or folder == Path.cwd():
         return arguments
     print(f"Working in {host}:{folder}", flush=True)
     arguments = _with_inputs(arguments, lambda path: os.path.abspath(path) if os.path.exists(path) else path)
-    keep_outputs_at_home()
+    mark_as_submitted(Path(__file__).absolute())
     os.chdir(folder)
     sys.path[0] = str(folder)
     return arguments

@@ -52,7 +52,8 @@ def _run(arguments: list[str]) -> int:
     print(f"{trials} trials of {search.processes} processes each, in {folder}", flush=True)
     quiet_ray()
     processes = max(available_cores(), search.processes) - 1
-    with ray_session(processes, options.address, check_memory=config.training.check_memory):
+    check_memory = config.training.check_memory
+    with ray_session(processes, options.address, check_memory=check_memory, configs=[config], say=print):
         ranked_trials = search.run(resume=options.resume)
     show(ranked_trials, list(space))
     print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")

@@ -23,7 +23,7 @@ from camac_dra.migrations.settings import filter_retired_overrides
 from camac_dra.utils import shell
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
-from camac_dra.utils.job_paths import persistent_output_path
+from camac_dra.utils.job_paths import persistent_output_path, submitted_script
 from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
@@ -102,6 +102,9 @@ def module_command(module: str, *arguments: object) -> str:
     The interpreter's path is relative if the interpreter is inside the current folder.
     """
     python = Path(sys.executable)
+    if (script := submitted_script()) is not None:  # the user's shell is in the home folder
+        program = [script] if module == "camac_dra.run" else ["-m", module]
+        return shell.join([str(python), *program, *map(str, arguments)])
     if python.is_relative_to(Path.cwd()):
         python = python.relative_to(Path.cwd())
     return shell.join([str(python), "-m", module, *map(str, arguments)])

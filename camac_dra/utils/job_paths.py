@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
-_COPY_VARIABLE = "CAMAC_DRA_IN_COPY"  # set by `keep_outputs_at_home`, for child processes too
+_SCRIPT_VARIABLE = "CAMAC_DRA_SUBMITTED_SCRIPT"  # set by `mark_as_submitted`, for child processes too
 
 logger = logging.getLogger(__name__)
 
@@ -25,15 +25,24 @@ def job_environment() -> dict[str, Any] | None:
     return None if text is None else json.loads(text).get("runtime_env") or {}
 
 
-def keep_outputs_at_home() -> None:
-    """Treat the current folder as a job's temporary one from now on."""
-    os.environ[_COPY_VARIABLE] = "1"
+def mark_as_submitted(script: Path) -> None:
+    """Record that ``script`` has left the home folder for the user's, so outputs must go back there."""
+    os.environ[_SCRIPT_VARIABLE] = str(script)
+
+
+def submitted_script() -> str | None:
+    """Return the script of `mark_as_submitted`, through which later commands must run too, or None."""
+    return os.environ.get(_SCRIPT_VARIABLE)
+
+
+def _is_job_with_folder() -> bool:
+    return "working_dir" in (job_environment() or {})
 
 
 def is_temporary(path: str | os.PathLike[str]) -> bool:
     """Return whether ``path`` is relative to a job's temporary folder. A URL is not."""
     is_relative = not os.path.isabs(path) and "://" not in os.fspath(path)
-    return is_relative and ("working_dir" in (job_environment() or {}) or _COPY_VARIABLE in os.environ)
+    return is_relative and (_is_job_with_folder() or submitted_script() is not None)
 
 
 def persistent_output_path(path: str) -> str:
@@ -43,7 +52,7 @@ def persistent_output_path(path: str) -> str:
 
 def persistent_input_path(path: Path) -> Path:
     """Return an absolute ``path`` in a form that a run can store: relative, if it is in a job's folder."""
-    is_in_copy = is_temporary(os.curdir) and path.is_relative_to(Path.cwd())
+    is_in_copy = _is_job_with_folder() and path.is_relative_to(Path.cwd())
     return path.relative_to(Path.cwd()) if is_in_copy else path
 
 

@@ -115,10 +115,11 @@ def release_freed_memory(steps: int) -> None:
 
 
 def provenance() -> dict[str, Any]:
-    """Return the current time, command line, git commit, package versions and hardware as JSON-ready data."""
+    """Return the time, command line, folder, git commit, package versions and hardware as JSON-ready data."""
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "command": shlex.join([sys.executable, *sys.argv]),
+        "folder": os.getcwd(),
         "version": __version__,  # recorded since 0.3.0
         "commit": package_commit(),
         "python": platform.python_version(),

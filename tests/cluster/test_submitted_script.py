@@ -1,6 +1,7 @@
 """``experiments/train.py`` where ``ray submit`` runs it: in the head's home folder."""
 
 import importlib.util
+import json
 import os
 import sys
 import time
@@ -9,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from camac_dra.utils import job_paths
+from camac_dra.utils.command_line import module_command
+from camac_dra.utils.config.config_file import read_config_file
 from tests.cluster.depot import write_depot
 from tests.cluster.nodes import ROOT
 
@@ -41,15 +44,23 @@ def test_run_works_beside_the_simulator_and_writes_to_the_home_folder(
     assert arguments == [f"--config={file}"]
     assert Path.cwd() == Path(sys.path[0]) == tmp_path / folder
     assert job_paths.runs_folder() == tmp_path / "runs"
+    assert module_command("camac_dra.run", "resume") == f"{sys.executable} {train.__file__} resume"
+    assert str(file.parent / "data") in str(read_config_file(file)), "the path is part of a run's identity"
     assert f"{file}, last edited 3 days ago" in capsys.readouterr().out
 
 
-def test_stored_run_finds_its_simulator_in_the_project(train, tmp_path):
-    write_depot(train.PROJECT, agents=2, bonus=0, fee=1)
-    (tmp_path / "runs" / "a").mkdir(parents=True)
-    (train.PROJECT / "depot.yaml").rename(tmp_path / "runs" / "a" / "config.yaml")
-    train.prepare_submitted(["evaluate", "--checkpoint", "runs/a", "--trust"])
-    assert Path.cwd() == train.PROJECT
+@pytest.mark.parametrize(
+    ("folder", "trust", "expected"),
+    [("camac-dra", "--trust", "camac-dra"), ("depot_copy", "--trust", "depot_copy"), ("depot_copy", "", "")],
+)
+def test_trusted_run_finds_its_simulator_again(train, tmp_path, folder, trust, expected):
+    write_depot(tmp_path / folder, agents=2, bonus=0, fee=1)
+    run = tmp_path / "runs" / "a"
+    (run / "checkpoints").mkdir(parents=True)
+    (tmp_path / folder / "depot.yaml").rename(run / "config.yaml")
+    (run / "provenance.json").write_text(json.dumps({"sessions": [{"folder": str(tmp_path / "depot_copy")}]}))
+    train.prepare_submitted(["resume", "runs/a", trust])
+    assert Path.cwd() == tmp_path / expected
 
 
 def test_run_without_the_users_code_stays_in_the_home_folder(train, tmp_path, capsys):

@@ -63,6 +63,7 @@ def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterato
     manifest = Manifest(
         created_ns,
         locate_paths(paths, layout, selection),
+        [Original.marked(folder) for folder in layout.targets],
         _omitted(layout, selection),
         {module: source_digest(module) for module in code.installed},
     )
@@ -113,18 +114,24 @@ def _runtime_env(folder: Path, layout: Layout, code: UserCode) -> dict[str, Any]
     return runtime_env
 
 
+def _job_files(folder: Path) -> dict[Path, int]:
+    files = (file for file in sorted(folder.rglob("*")) if file.is_file() and "__pycache__" not in file.parts)
+    return {file: file.stat().st_size for file in files}
+
+
 def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
     parts = ["camac-dra"]
-    if layout.is_jobs:
-        parts.append("the job's working directory")
     for folder in layout.targets:
-        if sizes := {file: size for file, size in selection.files.items() if file.is_relative_to(folder)}:
+        files = _job_files(folder) if layout.is_jobs else selection.files
+        if sizes := {file: size for file, size in files.items() if file.is_relative_to(folder)}:
             names = format_some_names(str(file.relative_to(folder)) for file in sizes)
             count = f"{len(sizes):,} file{'s' * (len(sizes) > 1)}"
-            parts.append(f"{count} of {folder} ({size_text(sum(sizes.values()))}: {names})")
+            source = "the job" if layout.is_jobs else folder
+            parts.append(f"{count} of {source} ({size_text(sum(sizes.values()))}: {names})")
     parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
     compared = {named.compared or "" for named in manifest.paths.values()}
     left_out = {
+        "as runs or virtual environments": list(map(str, selection.omitted_for(Omission.GENERATED))),
         "because of .gitignore or .rayignore": [
             str(path) for path in selection.omitted_for(Omission.IGNORED) if path not in selection.data
         ],

@@ -1,23 +1,51 @@
-"""The patterns of ``.gitignore`` and ``.rayignore`` files, applied as git does, without needing git."""
+"""The patterns of ``.gitignore`` and ``.rayignore`` files, applied as git does, without needing git.
+
+The pathspec library, which Ray uses, lets a pattern match everything below a folder. It therefore loses files
+that a later pattern takes back in, as after ``data/**`` and ``!data/keep.csv``.
+"""
 
 from __future__ import annotations
 
 import os
 import re
-from contextlib import suppress
+from collections.abc import Sequence
 from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from glob import escape
 from pathlib import Path
 
-from pathspec import GitIgnoreSpec
-
 FILES = (".git/info/exclude", ".gitignore", ".rayignore")  # a later one overrides an earlier one
+_ANY_FOLDERS = "**"
+
+
+@dataclass(frozen=True)
+class _Pattern:
+    folder: Path  # that states it
+    parts: tuple[str, ...]  # for `fnmatchcase`, or `_ANY_FOLDERS`
+    is_negated: bool
+    is_for_folders: bool
+
+    @classmethod
+    def parse(cls, line: str, folder: Path) -> _Pattern:
+        text = re.sub(r"(?<!\\) +$", "", line.removeprefix("!"))
+        glob = text.removesuffix("/")
+        parts = [_for_fnmatch(part) for part in glob.removeprefix("/").split("/")]
+        if "/" not in glob:
+            parts.insert(0, _ANY_FOLDERS)
+        if parts[-1] == _ANY_FOLDERS:  # at the end, it needs at least one name
+            parts.append("*")
+        return cls(folder, tuple(parts), line.startswith("!"), text.endswith("/"))
+
+    def matches(self, path: Path, is_folder: bool) -> bool:
+        names = path.parts[len(self.folder.parts) :]
+        return (is_folder or not self.is_for_folders) and _match(self.parts, names)
 
 
 @dataclass(frozen=True)
 class IgnoreRules:
-    """The patterns that apply in a folder, by the folder that states them, from the outermost."""
+    """The patterns that apply in a folder. The last one that matches a path decides."""
 
-    specs: tuple[tuple[Path, GitIgnoreSpec], ...] = ()
+    patterns: tuple[_Pattern, ...] = ()
 
     @classmethod
     def above(cls, folder: Path) -> IgnoreRules:
@@ -34,25 +62,39 @@ class IgnoreRules:
 
     def inside(self, folder: Path) -> IgnoreRules:
         """Return these rules together with those that ``folder`` states."""
-        lines = [line for name in FILES for line in _patterns(folder / name)]
-        return IgnoreRules((*self.specs, (folder, GitIgnoreSpec.from_lines(lines)))) if lines else self
+        lines = [line for name in FILES for line in _read_lines(folder / name)]
+        return IgnoreRules((*self.patterns, *(_Pattern.parse(line, folder) for line in lines)))
 
     def ignores(self, path: Path, *, is_folder: bool) -> bool:
         """Return whether the rules exclude ``path``, whose folder they do not exclude."""
-        for folder, spec in reversed(self.specs):
-            verdict = spec.check_file(path.relative_to(folder).as_posix() + "/" * is_folder).include
-            if verdict is not None:
-                return verdict
+        for pattern in reversed(self.patterns):
+            if pattern.matches(path, is_folder):
+                return not pattern.is_negated
         return False
 
 
-def _patterns(file: Path) -> list[str]:
-    """Return the valid lines of an ignore file, if there is one. Git skips the others too."""
+def _read_lines(file: Path) -> list[str]:
     if not (os.path.isfile(file) and os.access(file, os.R_OK)):
         return []
-    patterns = []
-    for line in file.read_text("utf-8-sig", "surrogateescape").splitlines():
-        with suppress(ValueError, re.error):
-            GitIgnoreSpec.from_lines([line])
-            patterns.append(line)
-    return patterns
+    lines = file.read_text("utf-8-sig", "surrogateescape").splitlines()
+    return [line for line in lines if line and not line.startswith("#")]
+
+
+def _for_fnmatch(part: str) -> str:
+    """Translate git's backslash escapes and ``[^a]``."""
+    return re.sub(r"\\(.)", lambda match: escape(match[1]), re.sub(r"(?<!\\)\[\^", "[!", part))
+
+
+def _match(parts: Sequence[str], names: Sequence[str]) -> bool:
+    """Return whether a pattern's parts match all of a path's names."""
+    if not fnmatchcase(names[-1], parts[-1]):  # decides nearly every case
+        return False
+    reached = {0}  # the numbers of names that the parts so far can match
+    for part in parts:
+        if part == _ANY_FOLDERS:
+            reached = set(range(min(reached, default=len(names) + 1), len(names) + 1))
+        else:
+            reached = {
+                count + 1 for count in reached if count < len(names) and fnmatchcase(names[count], part)
+            }
+    return len(names) in reached

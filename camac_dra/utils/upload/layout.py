@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from camac_dra.utils.job_paths import job_environment
+from camac_dra.utils.upload.selection import standard_omission
 from camac_dra.utils.upload.user_code import UserCode
 
 OTHER_FOLDERS = "_camac_dra_folders"  # holds the code that is outside the current folder
@@ -36,21 +37,28 @@ class Layout:
             return cls({job_folder: PurePosixPath()}, set(), is_jobs=True)
         targets = {here: PurePosixPath()}
         whole = set()
-        for root in code.import_roots:
-            if not any(map(root.is_relative_to, targets)):
+        for root in sorted(code.import_roots, key=lambda root: len(root.parts)):
+            if not any(_is_reachable(root, folder) for folder in targets):
                 targets[root] = PurePosixPath(OTHER_FOLDERS, str(len(targets)))
-            # The home folder and the file system's root hold much more than one project.
-            is_in_project = root.is_relative_to(here) and not _is_home(here) and here != here.parent
+            # Around a subfolder with code, the home folder and the file system's root are no project.
+            is_in_project = _is_reachable(root, here) and not _is_home(here) and here != here.parent
             whole.add(here if is_in_project else root)
         return cls(targets, {folder for folder in whole if folder != folder.parent})
 
     def targets_of(self, path: Path) -> list[PurePosixPath]:
-        """Return the places of a path in the working directory. It has several if the folders overlap."""
+        """Return the places of a path in the working directory; two if a folder encloses the current one."""
+        folders = sorted(filter(path.is_relative_to, self.targets), key=lambda folder: -len(folder.parts))
         return [
-            target.joinpath(*path.relative_to(folder).parts)
-            for folder, target in self.targets.items()
-            if path.is_relative_to(folder)
+            self.targets[folder].joinpath(*path.relative_to(folder).parts)
+            for folder in folders
+            if _is_reachable(folders[0], folder)
         ]
+
+
+def _is_reachable(path: Path, folder: Path) -> bool:
+    """Return whether ``path`` is in ``folder``, and not inside a virtual environment or the like there."""
+    between = (path, *path.parents)[: len(path.parts) - len(folder.parts)]
+    return path.is_relative_to(folder) and not any(map(standard_omission, between))
 
 
 def _job_folder() -> Path | None:

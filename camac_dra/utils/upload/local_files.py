@@ -25,8 +25,8 @@ from camac_dra.utils.upload.manifest import (
 )
 
 _COPY_AGAIN = (
-    "Copy it to every node again, or keep it in the folder that is uploaded. If it is an output, name its "
-    "folder instead"
+    "Copy it to every node again, or keep it in the folder that is uploaded. If it is an output, name a path "
+    "in that folder or on a shared disk"
 )
 
 
@@ -34,8 +34,8 @@ class Severity(Enum):
     """The consequence of a `Difference`."""
 
     ERROR = auto()  # other contents
-    ERROR_ON_USE = auto()  # a missing file, which this node may never need
-    WARNING = auto()  # a folder with other names in it, as one for outputs has
+    ERROR_ON_USE = auto()  # a missing or extra file, which this node may never read
+    WARNING = auto()  # an output, or a folder that has no file in common with the driver's
 
 
 @dataclass(frozen=True)
@@ -62,8 +62,10 @@ class Upload:
 
     def link_omitted(self) -> None:
         """Link what stayed behind into the working directory, if this node shares it with the driver."""
+        since_ns = self.manifest.created_ns
+        shared = [folder.path for folder in self.manifest.folders if folder.is_shared(since_ns)]
         for path, original in self.manifest.omitted.items():
-            if original.is_shared(self.manifest.created_ns):
+            if any(map(Path(original.path).is_relative_to, shared)) and original.is_shared(since_ns):
                 with suppress(OSError):  # another worker was first
                     (self._working_directory / path).symlink_to(original.path)
 
@@ -99,9 +101,13 @@ class Upload:
         if named.compared is None:
             return None
         path = Path(self._absolute(named.compared))
-        if str(path) == named.original.path and named.original.is_shared(self.manifest.created_ns):
+        is_at_original = os.path.realpath(path) == os.path.realpath(named.original.path)
+        if is_at_original and named.original.is_shared(self.manifest.created_ns):
             return None
-        return _compare_contents(path, named.digests)
+        if (difference := _compare_contents(path, named.digests)) and named.is_output:
+            text = f"{path} differs from the driver's, but counts as an output, since this run has changed it"
+            return Difference(text, Severity.WARNING)
+        return difference
 
 
 def _compare_contents(path: Path, expected: dict[str, str] | None) -> Difference | None:
@@ -115,6 +121,8 @@ def _compare_contents(path: Path, expected: dict[str, str] | None) -> Difference
         return Difference(f"{path} is missing or unreadable. {_COPY_AGAIN}", Severity.ERROR_ON_USE)
     if unmatched := format_some_names(sorted(digests.keys() ^ expected.keys())):
         text = f"{path} differs from the driver's folder: only one of the two has {unmatched}"
+        if digests.keys() & expected.keys():
+            return Difference(f"{text}. {_COPY_AGAIN}", Severity.ERROR_ON_USE)
         return Difference(text, Severity.WARNING)
     return None
 

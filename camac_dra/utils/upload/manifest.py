@@ -5,6 +5,8 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import time
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from importlib.util import find_spec
 from pathlib import Path
@@ -13,6 +15,7 @@ PACKAGE = "_camac_dra_data"  # holds the manifest and data files; it is on each 
 FILE = "manifest.json"
 MAX_COMPARED_FILES = 10_000  # of a folder
 MAX_COMPARED_BYTES = 2**30
+STARTED_NS = time.time_ns()  # of this process, or nearly: the package imports this module first
 
 
 @dataclass(frozen=True)
@@ -29,12 +32,26 @@ class Original:
         status = path.stat()
         return cls(str(path), status.st_ino, status.st_ctime_ns)
 
+    @classmethod
+    def marked(cls, path: Path) -> Original:
+        """Renew a folder's time of status change if possible, and record its identity.
+
+        Editing a file leaves that time of its folder unchanged, so a clone of the disk would still match it.
+        """
+        if path.is_dir():
+            with suppress(OSError):
+                status = path.stat()
+                os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
+        return cls.of(path)
+
     def is_shared(self, since_ns: int) -> bool:
         """Return whether this machine sees the original itself, which may have changed after ``since_ns``.
 
-        No copy keeps both the inode and the time of the last status change.
+        Only a clone of the disk keeps both the inode and the time of the last status change.
         """
         try:
+            if os.path.isdir(self.path):
+                os.close(os.open(self.path, os.O_RDONLY))  # makes NFS renew its cached attributes
             now = Original.of(Path(self.path))
         except OSError:
             return False
@@ -50,12 +67,14 @@ class NamedPath:
         local: the path for a worker: relative to its working directory, in `PACKAGE`, or the node's own.
         compared: where a worker finds ``original``, in the same terms, or None if it is uploaded.
         digests: the `digests_of` the original, if it is compared.
+        is_output: whether the driver's process has changed it, as a simulator does with its log.
     """
 
     original: Original
     local: str
     compared: str | None = None
     digests: dict[str, str] | None = None
+    is_output: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,12 +84,14 @@ class Manifest:
     Attributes:
         created_ns: the driver's time, before it looked at any file.
         paths: the paths in the settings, by their text there.
+        folders: the uploaded folders.
         omitted: what stayed behind, by the path that it would have in a worker's working directory.
         installed: the `source_digest` of each installed module or package that the settings name.
     """
 
     created_ns: int
     paths: dict[str, NamedPath]
+    folders: list[Original]
     omitted: dict[str, Original]
     installed: dict[str, str | None]
 
@@ -87,7 +108,8 @@ class Manifest:
             for text, named in saved["paths"].items()
         }
         omitted = {path: Original(**original) for path, original in saved["omitted"].items()}
-        return cls(saved["created_ns"], paths, omitted, saved["installed"])
+        folders = [Original(**original) for original in saved["folders"]]
+        return cls(saved["created_ns"], paths, folders, omitted, saved["installed"])
 
 
 def file_digest(path: str | Path) -> str:

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
 import re
+import time
 from collections.abc import Iterable
 from pathlib import Path, PurePosixPath
 
+from camac_dra.utils.upload import manifest
 from camac_dra.utils.upload.layout import Layout
 from camac_dra.utils.upload.manifest import PACKAGE, NamedPath, Original, digests_of
 from camac_dra.utils.upload.selection import Omission, Selection
 
-_PATTERN = re.compile(r"[*?{%]")  # a glob or a template
+_PLACEHOLDER = re.compile(r"\{[^{}]*\}|%\d*[ds]")  # in a template of file names
 
 
 def find_paths(texts: Iterable[str]) -> dict[str, Path]:
@@ -24,8 +27,7 @@ def find_paths(texts: Iterable[str]) -> dict[str, Path]:
     paths = {}
     for text in texts:
         expanded = os.path.expanduser(text)
-        may_be_new = os.path.isabs(expanded) or (os.sep in text and _PATTERN.search(text))
-        if os.path.exists(expanded) or (may_be_new and "://" not in text):
+        if text.strip(".") and (is_input(text) or os.path.isabs(expanded)):  # "." may be a decimal point
             path = Path(os.path.abspath(expanded))
             existing = next(each for each in (path, *path.parents) if os.path.exists(each))
             if existing.is_file() or (existing.is_dir() and existing != existing.parent):
@@ -35,8 +37,12 @@ def find_paths(texts: Iterable[str]) -> dict[str, Path]:
 
 
 def is_input(text: str) -> bool:
-    """Return whether a text of `find_paths` is an existing path or a pattern, and not a new file."""
-    return os.path.exists(os.path.expanduser(text)) or _PATTERN.search(text) is not None
+    """Return whether ``text`` is an existing path, or a pattern with a folder that matches one."""
+    path = os.path.expanduser(text)
+    if os.path.exists(path):
+        return True
+    pattern = _PLACEHOLDER.sub("*", path)
+    return os.sep in path and "\0" not in path and any(glob.iglob(pattern, recursive=True))
 
 
 def data_target(file: Path) -> PurePosixPath:
@@ -57,13 +63,15 @@ def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -
     for text, path in paths.items():
         source = path if path in selection else uploaded.get(os.path.realpath(path))
         if path in selection.data:
-            entries[text] = NamedPath(Original.of(path), str(data_target(path)))
+            entries[text] = NamedPath(Original.marked(path), str(data_target(path)))
         elif source is not None and source not in incomplete:
-            entries[text] = NamedPath(Original.of(path), _rebased(text, layout.targets_of(source)[0]))
+            entries[text] = NamedPath(Original.marked(path), _rebased(text, layout.targets_of(source)[0]))
         elif layout.is_jobs and (targets := layout.targets_of(path)):
             entries[text] = _compared(text, path, _rebased(text, targets[0]), str(targets[0]))
-        elif path.is_file() or (os.sep in text and is_input(text)):  # a bare word may not mean a folder
+        elif path.is_file() or (os.sep in text and is_input(text)):
             entries[text] = _outside(text, path)
+        elif os.sep not in text and not any(path.glob("*.py")):  # the word may have another meaning: keep it
+            entries[text] = _compared(text, path, text, text)
     return entries
 
 
@@ -79,8 +87,11 @@ def _outside(text: str, path: Path) -> NamedPath:
 
 def _compared(text: str, path: Path, local: str, compared: str) -> NamedPath:
     if not is_input(text):
-        return NamedPath(Original.of(path), local)
-    return NamedPath(Original.of(path), local, compared, digests_of(path))
+        return NamedPath(Original.marked(path), local)
+    digests = digests_of(path)
+    edits_ns = [(path / name).stat().st_mtime_ns for name in digests or ()]
+    is_output = any(manifest.STARTED_NS < edit_ns <= time.time_ns() for edit_ns in edits_ns)
+    return NamedPath(Original.marked(path), local, compared, digests, is_output)
 
 
 def _rebased(text: str, target: Path | PurePosixPath) -> str:

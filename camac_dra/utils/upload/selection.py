@@ -19,9 +19,10 @@ from camac_dra.utils.upload.user_code import OWN_PACKAGE
 MAX_BYTES = 90 * 2**20  # they pass through the memory of Ray's head
 BLOCK_BYTES = 4096  # the least that a file counts, which also limits their number
 # Ray's launcher leaves its private key and configuration in the home folder.
-EXCLUDED_NAMES = (".*", "runs", "__pycache__", "*.pyc", "ray_bootstrap_*")
-# A folder with one of these is a run, a virtual environment or a conda environment.
-EXCLUDED_CONTENTS = ("provenance.json", "pyvenv.cfg", "conda-meta")
+UNNEEDED_NAMES = (".*", "__pycache__", "*.pyc", "ray_bootstrap_*")
+RUNS = "runs"  # in the current folder
+# The contents that mark a run, a virtual environment and a conda environment.
+GENERATED_CONTENTS = (("provenance.json", "config.yaml"), ("pyvenv.cfg",), ("conda-meta",))
 
 logger = logging.getLogger(__name__)
 
@@ -30,6 +31,7 @@ class Omission(Enum):
     """Why a file or folder stays behind."""
 
     UNNEEDED = auto()
+    GENERATED = auto()  # runs and virtual environments
     IGNORED = auto()
     TOO_LARGE = auto()
 
@@ -74,7 +76,9 @@ def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], da
     """
     selection = Selection()
     for root in roots:
-        selection.add(_Walk(code, wanted).root(root))
+        inner = [other for other in roots if other != root and other.is_relative_to(root)]
+        own_code = {path for path in code if not any(map(path.is_relative_to, inner))}
+        selection.add(_Walk(own_code, wanted).root(root))
     too_large = [f"{path} (too many files)" for path in selection.omitted_for(Omission.TOO_LARGE)]
     selection.data = {file: file.stat().st_size for file in data if file not in selection}
     too_large += _fit(selection, roots, code, [data, wanted])
@@ -87,6 +91,17 @@ def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], da
             format_some_names(too_large),
         )
     return selection
+
+
+def standard_omission(path: Path) -> Omission | None:
+    """Return why ``path`` stays behind in any project, or None if it may be uploaded."""
+    if any(map(path.match, UNNEEDED_NAMES)) or path == OWN_PACKAGE:
+        return Omission.UNNEEDED
+    is_generated = os.path.isdir(path) and (
+        path == Path.cwd() / RUNS
+        or any(all(os.path.exists(path / name) for name in names) for names in GENERATED_CONTENTS)
+    )
+    return Omission.GENERATED if is_generated else None
 
 
 def size_text(size: int) -> str:
@@ -144,12 +159,10 @@ class _Walk:
         is_folder = stat.S_ISDIR(mode)
         is_wanted = path in self._towards_wanted or not self._wanted.isdisjoint(path.parents)
         is_uploadable = (is_folder or stat.S_ISREG(mode)) and os.access(path, os.R_OK) and _is_portable(path)
-        is_excluded = any(map(path.match, EXCLUDED_NAMES)) or (
-            is_folder and any(os.path.exists(path / name) for name in EXCLUDED_CONTENTS)
-        )
-        if not is_wanted or not is_uploadable or is_excluded or path == OWN_PACKAGE:
+        if not is_wanted or not is_uploadable:
             return Omission.UNNEEDED
-        return Omission.IGNORED if rules.ignores(path, is_folder=is_folder) else None
+        is_ignored = rules.ignores(path, is_folder=is_folder)
+        return standard_omission(path) or (Omission.IGNORED if is_ignored else None)
 
 
 def _children(folder: Path) -> list[Path]:

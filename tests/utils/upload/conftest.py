@@ -2,13 +2,14 @@
 
 import shutil
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.upload import local_files
+from camac_dra.utils.upload import local_files, manifest
 
 
 class Project:
@@ -24,6 +25,7 @@ class Project:
         for name, text in files.items():
             (self.folder / name).parent.mkdir(parents=True, exist_ok=True)
             (self.folder / name).write_text(text)
+        self._monkeypatch.setattr(manifest, "STARTED_NS", time.time_ns())
 
     def upload(self, options=None, *, factory="depot.Depot", files=()):
         """Unpack the upload as a node does, and return the names of the files in the working directory."""

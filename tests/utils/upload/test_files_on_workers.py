@@ -2,12 +2,15 @@
 
 import glob
 import json
+import time
 from pathlib import Path
 
 import pytest
 
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.foreign.factory import ForeignFactory
+from camac_dra.models.factory import make_actor
+from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config.config_file import read_config_file
 from camac_dra.utils.config.config_loader import build_config, import_callable
 from camac_dra.utils.errors import ConfigurationError
@@ -112,6 +115,55 @@ def test_folder_with_other_names_or_too_many_files_gives_a_warning(project, monk
     (difference,) = differences()
     assert warning in difference.text
     assert local_copy(path) == path
+
+
+@pytest.mark.parametrize("text", ["days", "days/"])
+@pytest.mark.parametrize("left_out", [{".gitignore": "2.csv"}, {"days/env/pyvenv.cfg": ""}])
+def test_worker_never_reads_a_part_of_a_named_folder(project, text, left_out):
+    project.write({"days/1.csv": "", "days/2.csv": "", **left_out})
+    project.upload({"folder": text})
+    project.become_worker(own_files={"days/1.csv": ""})
+    with pytest.raises(ConfigurationError, match="days differs from the driver's folder"):
+        local_copy(text)
+
+
+def test_file_that_the_driver_has_written_to_counts_as_an_output(project, monkeypatch):
+    project.write({"../outside/events.log": "of the driver"})
+    monkeypatch.setattr(manifest, "STARTED_NS", 0)
+    path = str(project.folder.with_name("outside") / "events.log")
+    project.upload({"log": path})
+    project.become_worker(own_files={path: "of an earlier worker"})
+    (difference,) = differences()
+    assert "counts as an output" in difference.text
+    assert local_copy(path) == path
+
+
+def test_folder_on_a_cloned_disk_does_not_pass_for_the_drivers(tmp_path):
+    clone = manifest.Original.of(tmp_path)
+    modified_ns = tmp_path.stat().st_mtime_ns
+    time.sleep(0.02)  # a tick of the kernel's clock
+    assert manifest.Original.marked(tmp_path).changed_ns > clone.changed_ns
+    assert tmp_path.stat().st_mtime_ns == modified_ns
+
+
+def test_network_gets_the_local_paths(project):
+    code = """
+from pathlib import Path
+from tests.rllib.small import Wide
+
+class Network(Wide):
+    def __init__(self, input_size, output_size, file):
+        super().__init__(input_size, output_size)
+        Path("read.txt").write_text(Path(file).read_text())
+"""
+    project.write({"depot.py": code, "fee.txt": "new"})
+    options = {"file": str(project.folder / "fee.txt")}
+    config = build_config(None, {"model.type": "depot.Network", "model.options": options})
+    team = check_training_setup(config)
+    project.upload(options)
+    project.become_worker(own_files={"fee.txt": "stale"})
+    make_actor(config, team)
+    assert read("read.txt") == "new"
 
 
 def test_shared_disk_keeps_outputs_in_place_and_gives_what_stayed_behind(project):

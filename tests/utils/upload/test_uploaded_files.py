@@ -22,11 +22,12 @@ def small_limit(monkeypatch):
 
 
 def test_folder_of_the_simulator_is_uploaded_without_runs_environments_and_hidden_files(project):
-    kept = {"fee.txt", "parts/truck.py", "data/2024/demand é's.csv"}
+    kept = {"fee.txt", "parts/truck.py", "data/runs/demand é's.csv"}
     left = {
         *(".env", ".git/config", "data/.secret", "runs/a/weights.pt", "parts/__pycache__/truck.pyc"),
         *(
             "old/a/provenance.json",
+            "old/a/config.yaml",
             "env/pyvenv.cfg",
             "conda/conda-meta/history",
             "ray_bootstrap_key.pem",
@@ -41,6 +42,7 @@ def test_folder_of_the_simulator_is_uploaded_without_runs_environments_and_hidde
     assert (project.work / "logs").is_dir()
     assert f"Uploaded camac-dra, 4 files of {project.folder} (1 KiB: " in project.summary
     assert "'fee.txt'" in project.summary
+    assert f"as runs or virtual environments: '{project.folder}/conda', " in project.summary
 
 
 def test_folder_without_the_users_code_gives_only_the_named_files(project):
@@ -61,20 +63,46 @@ def test_ignored_files_stay_behind_and_are_named(project):
     assert all(name in line for name in ("a.log", "big", "video.mp4"))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("patterns", ["data/**\n!data/keep.txt", "*\n!*/\n!keep.txt"])
+def test_later_pattern_takes_a_file_back_in(project, patterns):
+    project.write({".gitignore": patterns, "data/keep.txt": "", "data/other.txt": ""})
+    assert project.upload() == {"depot.py", "data/keep.txt"}
+
+
+@pytest.mark.parametrize("seed", range(40))
 def test_ignore_rules_agree_with_git(project, seed):
     rng = random.Random(seed)
     names = ("a", "b", "a.csv", "b.csv", "c d.txt", "#e")
     patterns = (*names, "*.csv", "*/a", "**/b", "a/", "b/*", "/a.csv", "?", "[ab].csv", "a/**", "\\#e", "x\\")
+    patterns += ("*", "*/", "**", "a/**/a.csv", "**/b/", "[^a]*", "c\\ d.txt", "b.csv  ", "a/b", "/*")
     files = {"/".join([*rng.choices("ab", k=rng.randrange(3)), rng.choice(names[2:])]) for _ in range(12)}
     project.write(dict.fromkeys(files, ""))
-    subprocess.run(["git", "init", "-q", ".."], check=True)
-    for file in ("../.git/info/exclude", "../.gitignore", ".gitignore", "a/.gitignore"):
-        lines = [rng.choice(["", "", "!"]) + rng.choice(patterns) for _ in range(rng.randrange(3))]
+    subprocess.run(["git", "init", "-q"], check=True)
+    for file in (".git/info/exclude", ".gitignore", "a/.gitignore"):
+        lines = [rng.choice(["", "", "!"]) + rng.choice(patterns) for _ in range(rng.randrange(4))]
         project.write({file: rng.choice(["\n", "\r\n"]).join([*lines, ""])})
     command = ["git", "-c", "core.excludesFile=/dev/null", "ls-files", "-z", "-o", "--exclude-standard"]
     listed = subprocess.run(command, check=True, capture_output=True, text=True).stdout.split("\0")
     assert project.upload() == {"depot.py"} | (files & set(listed))
+
+
+def test_rules_of_the_enclosing_repository_apply(project):
+    project.write({"../.git/HEAD": "", "../.gitignore": "/project/a.csv", "a.csv": "", "b.csv": ""})
+    assert project.upload() == {"depot.py", "b.csv"}
+
+
+def test_text_that_only_resembles_a_path_uploads_nothing(project):
+    project.write({"diary.txt": "1"})
+    options = {"date": "%Y/%m/%d", "decimal": ".", "url": "http://a/?b", "null": "/\0", "rule": "a/*"}
+    assert project.upload(options, factory="CartPole-v1") == set()
+
+
+def test_code_that_pip_has_checked_out_travels_without_its_environment(project, monkeypatch):
+    project.write({".venv/pyvenv.cfg": "", ".venv/lib/big.py": "", ".venv/src/yard/yard.py": ""})
+    monkeypatch.syspath_prepend(project.folder / ".venv/src/yard")
+    (file,) = project.upload(factory="yard.Yard")
+    assert file == f"{project.runtime_env['env_vars']['PYTHONPATH']}/yard.py"
+    assert not (project.work / ".venv").exists()
 
 
 def test_code_is_uploaded_even_from_an_ignored_folder(project):
@@ -159,6 +187,7 @@ def test_ray_job_keeps_its_working_directory_modules_and_import_path(project, mo
     monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": job}))
     project.upload(factory="yard.Yard")
     assert "working_dir" not in project.runtime_env
+    assert project.summary == "Uploaded camac-dra, 1 file of the job (0 KiB: 'src/yard.py')"
     assert project.runtime_env["py_modules"][0] == "gcs://b.zip"
     assert project.runtime_env["py_modules"][1].endswith("camac_dra")
     assert project.runtime_env["env_vars"] == {"PYTHONPATH": f"src{os.pathsep}/opt"}
