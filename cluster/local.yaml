@@ -4,6 +4,7 @@
 #   ray up -y cluster/local.yaml
 #   ray rsync-up cluster/local.yaml  # after any edit: ray submit sends only the script
 #   ray submit cluster/local.yaml experiments/train.py -- --training.trainer rllib --num_workers 2
+#   mkdir -p runs && ray rsync-down cluster/local.yaml '~/runs/' runs/cluster/
 #   ray down -y cluster/local.yaml
 #
 # Every machine needs sshd, rsync, make, Python 3.11 or newer, and key-based login (`ssh root@HOST true` must work without

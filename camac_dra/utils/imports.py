@@ -13,7 +13,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.upload.local_files import prepare_import
+from camac_dra.utils.upload.local_files import check_installed
 
 # Every setting that can name code, mapped to the settings that hold the options for that code. The options
 # matter because the code may import paths given in them. No other setting can import users' code.
@@ -79,7 +79,7 @@ def import_object(path: str, setting: str) -> Any:
     Raises the errors of `check_importable`, and whatever the import raises.
     """
     check_importable(path, setting)
-    prepare_import(path)
+    check_installed(path)
     with exit_as_error():
         return _resolve(path)
 

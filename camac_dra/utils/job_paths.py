@@ -10,10 +10,12 @@ from __future__ import annotations
 import json
 import logging
 import os
+import re
 from pathlib import Path
 from typing import Any
 
 JOB_CONFIG_VARIABLE = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
+_JOB_COPIES = "working_dir_files"  # Ray unpacks a job's working directory into a folder of this name
 _SCRIPT_VARIABLE = "CAMAC_DRA_SUBMITTED_SCRIPT"  # set by `mark_as_submitted`, for child processes too
 
 logger = logging.getLogger(__name__)
@@ -50,10 +52,20 @@ def persistent_output_path(path: str) -> str:
     return str(Path.home() / path) if is_temporary(path) else path
 
 
-def persistent_input_path(path: Path) -> Path:
-    """Return an absolute ``path`` in a form that a run can store: relative, if it is in a job's folder."""
-    is_in_copy = _is_job_with_folder() and path.is_relative_to(Path.cwd())
-    return path.relative_to(Path.cwd()) if is_in_copy else path
+def job_folder() -> Path | None:
+    """Return the working directory of this process's Ray job, if the current folder is in it."""
+    here = Path.cwd()
+    copies = (folder for folder in (here, *here.parents) if folder.parent.name == _JOB_COPIES)
+    return next(copies, None) if _is_job_with_folder() else None
+
+
+def relocated_job_path(path: str) -> str:
+    """Return where a path in an earlier job's temporary folder is now: in this job's, or the current one."""
+    match = re.fullmatch(rf"/.*/{_JOB_COPIES}/[^/]+/(.+)", path)
+    if match is None:
+        return path
+    moved = os.path.join(job_folder() or Path.cwd(), match[1])
+    return moved if os.path.isdir(os.path.dirname(moved)) else path
 
 
 def runs_folder() -> Path:

@@ -114,7 +114,7 @@ def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
     name, _ = check(train, agents=2, bonus=0, fee=1)
     follow(evaluate_deploy_and_fetch.replace("NAME", name))
     for result in ("report.html", "evaluation.json", "deployment.json"):
-        assert (folder / "runs" / name / result).stat().st_size
+        assert (folder / "runs" / "cluster" / name / result).stat().st_size
     assert sampled_on_worker_node(launched) == {1}
 
     check(train, agents=3, bonus=10, fee=2)

@@ -11,10 +11,11 @@ from typing import TextIO
 
 import pytest
 from rich.console import Console
+from rich.table import Table
 
 from camac_dra.utils.__main__ import main
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.reporting.progress import Display
+from camac_dra.utils.reporting.progress import Display, show
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full and Linux's terminals")
 
@@ -104,3 +105,15 @@ def test_broken_pipe_in_user_code_propagates() -> None:
 def test_sys_exit_in_user_code_is_a_failure(capsys: pytest.CaptureFixture[str], status: int) -> None:
     assert run_command(lambda: sys.exit(status)) == 1
     assert Path(__file__).name in capsys.readouterr().err
+
+
+def test_narrow_terminal_cuts_off_no_number_and_no_word_of_the_verdict(monkeypatch, capsys):
+    monkeypatch.setenv("TTY_COMPATIBLE", "1")
+    monkeypatch.setenv("COLUMNS", "30")
+    verdict = " ".join(f"word{number}" for number in range(20))
+    table = Table("policy", caption=verdict)
+    table.add_column("return", no_wrap=True, min_width=40)
+    table.add_row("trained", "1" * 39 + "2")
+    show(table)
+    output = capsys.readouterr().out
+    assert all(word in output for word in ("1" * 39 + "2", *verdict.split()))

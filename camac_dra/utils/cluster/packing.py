@@ -7,7 +7,7 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -22,10 +22,11 @@ from camac_dra.utils.upload.layout import Layout
 from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_digest
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
 from camac_dra.utils.upload.selection import Omission, Selection, select_files, size_text
-from camac_dra.utils.upload.user_code import OWN_PACKAGE, UserCode, find_user_code
+from camac_dra.utils.upload.texts import possible_paths
+from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code
 
 _SECTIONS = {"environment", "model", "coordination"}  # whose paths a worker may read
-# Ray reuses a directory with equal contents, in which an earlier run has left its links and outputs.
+# Ray reuses a directory with equal contents, in which an earlier run has left its outputs.
 _STAMP = ".upload_time"
 
 
@@ -57,14 +58,14 @@ def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterato
     layout = Layout.of(code)
     data = find_paths([*files, *(file for config in configs for file in data_files(config))])
     settings = [config.model_dump(include=_SECTIONS) for config in configs]
-    paths = find_paths(iter_strings(settings)) | data
+    paths = find_paths(possible_paths(settings)) | data
     wanted = layout.whole | {path for text, path in paths.items() if is_input(text)}
     selection = select_files([] if layout.is_jobs else layout.targets, code.paths, wanted, {*data.values()})
     manifest = Manifest(
         created_ns,
         locate_paths(paths, layout, selection),
-        [Original.marked(folder) for folder in layout.targets],
-        _omitted(layout, selection),
+        _originals(layout, selection),
+        {str(root): str(layout.targets_of(root)[0]) for root in code.import_roots},
         {module: source_digest(module) for module in code.installed},
     )
     with tempfile.TemporaryDirectory() as temporary:
@@ -73,17 +74,15 @@ def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterato
             _copy(selection, layout, folder)
             manifest.write(folder / PACKAGE)
             (folder / "work" / _STAMP).write_text(str(created_ns))
-        yield Packed(_runtime_env(folder, layout, code), _summary(layout, selection, manifest))
+        yield Packed(_runtime_env(folder, layout, manifest), _summary(layout, selection, manifest))
 
 
-def _omitted(layout: Layout, selection: Selection) -> dict[str, Original]:
-    """Return what a node may link to. Without this package and bytecode, it imports what was uploaded."""
-    omitted: dict[str, Original] = {}
-    for path in selection.omitted:
-        if path not in selection and path != OWN_PACKAGE and path.name != "__pycache__":
-            with suppress(OSError):
-                omitted |= dict.fromkeys(map(str, layout.targets_of(path)), Original.of(path))
-    return omitted
+def _originals(layout: Layout, selection: Selection) -> list[Original]:
+    """Return what a node must share with the driver to do without the upload."""
+    if layout.is_jobs:
+        return []
+    inner = [*selection.folders - layout.targets.keys(), *filter(Path.is_symlink, selection.files)]
+    return [*map(Original.marked, layout.targets), *map(Original.of, inner)]
 
 
 def _copy(selection: Selection, layout: Layout, destination: Path) -> None:
@@ -98,7 +97,7 @@ def _copy(selection: Selection, layout: Layout, destination: Path) -> None:
         shutil.copy(file, copy)
 
 
-def _runtime_env(folder: Path, layout: Layout, code: UserCode) -> dict[str, Any]:
+def _runtime_env(folder: Path, layout: Layout, manifest: Manifest) -> dict[str, Any]:
     job = job_environment() or {}
     runtime_env: dict[str, Any] = {
         "py_modules": [*job.get("py_modules", ()), str(OWN_PACKAGE), str(folder / PACKAGE)],
@@ -106,9 +105,8 @@ def _runtime_env(folder: Path, layout: Layout, code: UserCode) -> dict[str, Any]
     }
     if not layout.is_jobs:
         runtime_env["working_dir"] = str(folder / "work")
-    # Python resolves these against the working directory, which Ray puts first.
-    import_path = [str(target) for root in code.import_roots for target in layout.targets_of(root)]
-    if import_path := [entry for entry in import_path if entry != "."]:
+    # For the user's own tasks, which may not import this package. Python starts in the working directory.
+    if import_path := [entry for entry in manifest.import_roots.values() if entry != "."]:
         jobs_path = job.get("env_vars", {}).get("PYTHONPATH")
         runtime_env["env_vars"] = {"PYTHONPATH": os.pathsep.join(filter(None, [*import_path, jobs_path]))}
     return runtime_env

@@ -11,7 +11,9 @@ import numpy as np
 from camac_dra.utils.config.config_loader import build_config, import_path
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName, importing_only
+from camac_dra.utils.job_paths import relocated_job_path
 from camac_dra.utils.schema import TWO_NAMES, Config
+from camac_dra.utils.upload.texts import map_paths
 from camac_dra.utils.upload.user_code import is_loaded_user_code
 
 Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
@@ -23,12 +25,13 @@ def stored_config(
     """Validate a run's stored settings, with the user's overrides applied, and import no code that they name.
 
     In the result, each name in `untrusted_code` is an `UntrustedName`, and so is one with untrusted options.
+    Paths in the temporary folder of the Ray job that stored them lead into the current folder.
 
     Raises:
         ConfigurationError: a setting is invalid.
     """
     with importing_only(iter_strings(overrides)):
-        config = build_config(settings, overrides)
+        config = build_config(map_paths(dict(settings), relocated_job_path), overrides)
     untrusted = untrusted_code(config, overrides, trust)
     for path, companions in CODE_SETTINGS.items():
         if untrusted.keys() & {path, *companions}:

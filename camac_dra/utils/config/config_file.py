@@ -11,7 +11,6 @@ from typing import Any
 
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.input_files import read_file
-from camac_dra.utils.job_paths import persistent_input_path
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, dump_yaml, inline_yaml, parse_int, parse_yaml
 
@@ -88,7 +87,7 @@ def _resolve_paths(data: Any, folder: Path) -> Any:
         return [_resolve_paths(value, folder) for value in data]
     if isinstance(data, str) and data.startswith(("./", "../", f".{os.sep}", f"..{os.sep}")):
         file = folder / data
-        return str(persistent_input_path(file.parent.resolve() / file.name))
+        return str(file.parent.resolve() / file.name)
     return data
 
 

@@ -316,11 +316,14 @@ def make_result_table(
 def render_as_text(table: Table) -> str:
     """Return a table as plain text."""
     console = Console(file=io.StringIO(), color_system=None)
-    needed = console.measure(table, options=console.options.update(width=_MAX_WIDTH)).minimum
-    console.width = max(WIDTH, needed)
+    console.width = max(WIDTH, _needed_width(console, table))
     with console.capture() as capture:
         console.print(table)
     return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n" + _format_commands(table)
+
+
+def _needed_width(console: Console, table: Table) -> int:
+    return console.measure(table, options=console.options.update(width=_MAX_WIDTH)).minimum
 
 
 def _format_commands(table: Table) -> str:
@@ -331,6 +334,7 @@ def show(table: Table) -> None:
     """Write a table to standard output."""
     console = Console(file=sys.stdout, highlight=False)
     if console.is_terminal:
+        console.width = max(console.width, _needed_width(console, table))  # or Rich would cut the lines off
         console.print(table)
         sys.stdout.write(_format_commands(table))
     else:

@@ -6,12 +6,11 @@ import os
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from camac_dra.utils.job_paths import job_environment
+from camac_dra.utils.job_paths import job_folder
 from camac_dra.utils.upload.selection import standard_omission
 from camac_dra.utils.upload.user_code import UserCode
 
 OTHER_FOLDERS = "_camac_dra_folders"  # holds the code that is outside the current folder
-_JOB_COPIES = "working_dir_files"  # Ray unpacks a job's working directory into a folder of this name
 
 
 @dataclass(frozen=True)
@@ -32,9 +31,9 @@ class Layout:
     def of(cls, code: UserCode) -> Layout:
         """Return the layout that holds the current folder and ``code``."""
         here = Path.cwd()
-        job_folder = _job_folder()
-        if job_folder is not None and all(root.is_relative_to(job_folder) for root in code.import_roots):
-            return cls({job_folder: PurePosixPath()}, set(), is_jobs=True)
+        uploaded = job_folder()
+        if uploaded is not None and all(root.is_relative_to(uploaded) for root in code.import_roots):
+            return cls({uploaded: PurePosixPath()}, set(), is_jobs=True)
         targets = {here: PurePosixPath()}
         whole = set()
         for root in sorted(code.import_roots, key=lambda root: len(root.parts)):
@@ -59,13 +58,6 @@ def _is_reachable(path: Path, folder: Path) -> bool:
     """Return whether ``path`` is in ``folder``, and not inside a virtual environment or the like there."""
     between = (path, *path.parents)[: len(path.parts) - len(folder.parts)]
     return path.is_relative_to(folder) and not any(map(standard_omission, between))
-
-
-def _job_folder() -> Path | None:
-    """Return the working directory of this process's Ray job, if the current folder is in it."""
-    here = Path.cwd()
-    copies = (folder for folder in (here, *here.parents) if folder.parent.name == _JOB_COPIES)
-    return next(copies, None) if "working_dir" in (job_environment() or {}) else None
 
 
 def _is_home(folder: Path) -> bool:

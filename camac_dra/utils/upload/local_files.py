@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import copy
 import os
 import socket
-from contextlib import suppress
+import sys
 from dataclasses import dataclass
 from enum import Enum, auto
 from functools import cache
 from importlib.util import find_spec
-from pathlib import Path, PurePath
+from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.errors import ConfigurationError, format_some_names
@@ -19,10 +18,11 @@ from camac_dra.utils.upload.manifest import (
     MAX_COMPARED_FILES,
     PACKAGE,
     Manifest,
-    NamedPath,
+    Original,
     digests_of,
     source_digest,
 )
+from camac_dra.utils.upload.texts import map_paths
 
 _COPY_AGAIN = (
     "Copy it to every node again, or keep it in the folder that is uploaded. If it is an output, name a path "
@@ -57,31 +57,32 @@ class Upload:
         self._package = package
         self._working_directory = working_directory
         self.manifest = Manifest.read(package)
+        folders = self.manifest.folders
+        self._is_in_place = bool(folders) and all(map(self._is_shared, folders))
         self._differences: dict[str, Difference | None] = {}
         self._source_digests: dict[str, str | None] = {}
 
-    def link_omitted(self) -> None:
-        """Link what stayed behind into the working directory, if this node shares it with the driver."""
-        since_ns = self.manifest.created_ns
-        shared = [folder.path for folder in self.manifest.folders if folder.is_shared(since_ns)]
-        for path, original in self.manifest.omitted.items():
-            if any(map(Path(original.path).is_relative_to, shared)) and original.is_shared(since_ns):
-                with suppress(OSError):  # another worker was first
-                    (self._working_directory / path).symlink_to(original.path)
+    def enter(self) -> None:
+        """Import from the user's folders in the driver's order. On a shared disk, work in the originals."""
+        manifest = self.manifest
+        if self._is_in_place:
+            os.chdir(manifest.folders[0].path)
+            sys.path[:0] = [*manifest.import_roots, os.getcwd()]
+        else:
+            sys.path[:0] = map(self._absolute, manifest.import_roots.values())
 
     def local_path(self, text: str) -> str:
         """Return the path at which this process finds what ``text`` names on the driver."""
-        if (named := self.manifest.paths.get(text)) is None:
+        named = self.manifest.paths.get(text)
+        if named is None or self._is_original(text):
             return text
         _raise_for(self.difference(text))
-        is_absolute = os.path.isabs(os.path.expanduser(text))
-        is_original = is_absolute and named.original.is_shared(self.manifest.created_ns)
-        return text if is_original or named.local == text else self._absolute(named.local)
+        return text if named.local == text else self._absolute(named.local)
 
     def difference(self, text: str) -> Difference | None:
         """Compare one of the manifest's paths with the driver's, once."""
         if text not in self._differences:
-            self._differences[text] = self._compare(self.manifest.paths[text])
+            self._differences[text] = None if self._is_original(text) else self._compare(text)
         return self._differences[text]
 
     def module_difference(self, module: str) -> Difference | None:
@@ -93,20 +94,26 @@ class Upload:
         text = f"the installed {module} differs from the driver's. Install the same version on every node"
         return Difference(text, Severity.ERROR)
 
+    def _is_shared(self, original: Original) -> bool:
+        return original.is_shared(self.manifest.created_ns)
+
+    def _is_original(self, text: str) -> bool:
+        """Return whether ``text`` leads to the driver's own file here."""
+        is_absolute = os.path.isabs(os.path.expanduser(text))
+        return (is_absolute or self._is_in_place) and self._is_shared(self.manifest.paths[text].original)
+
     def _absolute(self, path: str) -> str:
         base = self._package.parent if path.startswith(f"{PACKAGE}/") else self._working_directory
         return os.path.join(base, os.path.expanduser(path))
 
-    def _compare(self, named: NamedPath) -> Difference | None:
+    def _compare(self, text: str) -> Difference | None:
+        named = self.manifest.paths[text]
         if named.compared is None:
             return None
         path = Path(self._absolute(named.compared))
-        is_at_original = os.path.realpath(path) == os.path.realpath(named.original.path)
-        if is_at_original and named.original.is_shared(self.manifest.created_ns):
-            return None
         if (difference := _compare_contents(path, named.digests)) and named.is_output:
-            text = f"{path} differs from the driver's, but counts as an output, since this run has changed it"
-            return Difference(text, Severity.WARNING)
+            reason = "counts as an output, since this run has changed it"
+            return Difference(f"{path} differs from the driver's, but {reason}", Severity.WARNING)
         return difference
 
 
@@ -134,13 +141,13 @@ def _raise_for(difference: Difference | None) -> None:
 
 @cache
 def received_upload() -> Upload | None:
-    """Return this process's upload, if it is a cluster's worker. The first call links what stayed behind."""
+    """Return this process's upload, if it is a cluster's worker. The first call enters it."""
     spec = find_spec(PACKAGE)
     if spec is None or not spec.submodule_search_locations:
         return None
     # Ray's shell has entered the working directory; the user's code may have left it since.
     upload = Upload(Path(spec.submodule_search_locations[0]), Path(os.environ.get("PWD") or Path.cwd()))
-    upload.link_omitted()
+    upload.enter()
     return upload
 
 
@@ -153,8 +160,8 @@ def differences() -> list[Difference]:
     return list(dict.fromkeys(filter(None, [*files, *modules])))
 
 
-def prepare_import(name: str) -> None:
-    """Link the files that the code with a dotted ``name`` may read, and check it if it is installed.
+def check_installed(name: str) -> None:
+    """Check the code with a dotted ``name``, if it is installed instead of uploaded.
 
     Raises:
         ConfigurationError: this node has another version of the code than the driver.
@@ -175,16 +182,8 @@ def local_copy(path: str) -> str:
 
 def with_local_paths(options: Any) -> Any:
     """Return nested options for the user's code, with the `local_copy` of each path in them."""
-    if received_upload() is None:
-        return options
-    if isinstance(options, str):
-        return local_copy(options)
-    if isinstance(options, PurePath):
-        return type(options)(local_copy(str(options)))
-    if isinstance(options, dict):
-        result = copy.copy(options)
-        result.update((name, with_local_paths(value)) for name, value in options.items())
-        return result
-    if type(options) in (list, tuple, set, frozenset):
-        return type(options)(map(with_local_paths, options))
-    return options
+    return options if received_upload() is None else map_paths(options, local_copy)
+
+
+if find_spec(PACKAGE) is not None:  # before Ray unpickles an actor's arguments, which imports the user's code
+    received_upload()

@@ -84,15 +84,15 @@ class Manifest:
     Attributes:
         created_ns: the driver's time, before it looked at any file.
         paths: the paths in the settings, by their text there.
-        folders: the uploaded folders.
-        omitted: what stayed behind, by the path that it would have in a worker's working directory.
-        installed: the `source_digest` of each installed module or package that the settings name.
+        folders: the current folder, then the other uploaded folders and links. Empty in a Ray job.
+        import_roots: the user's part of the import path, each with its place in the working directory.
+        installed: the `source_digest` of the modules and packages in `UserCode.installed`.
     """
 
     created_ns: int
     paths: dict[str, NamedPath]
     folders: list[Original]
-    omitted: dict[str, Original]
+    import_roots: dict[str, str]
     installed: dict[str, str | None]
 
     def write(self, folder: Path) -> None:
@@ -107,9 +107,8 @@ class Manifest:
             text: NamedPath(**named | {"original": Original(**named["original"])})
             for text, named in saved["paths"].items()
         }
-        omitted = {path: Original(**original) for path, original in saved["omitted"].items()}
         folders = [Original(**original) for original in saved["folders"]]
-        return cls(saved["created_ns"], paths, folders, omitted, saved["installed"])
+        return cls(saved["created_ns"], paths, folders, saved["import_roots"], saved["installed"])
 
 
 def file_digest(path: str | Path) -> str:
@@ -127,7 +126,7 @@ def digests_of(path: Path) -> dict[str, str] | None:
         return {".": file_digest(path)} if _is_readable(path) else {}
     files: list[Path] = []
     entries = 0
-    for folder, subfolders, names in os.walk(path):
+    for folder, subfolders, names in os.walk(path, followlinks=True):
         subfolders[:] = [name for name in subfolders if name[0] != "." and name != "__pycache__"]
         entries += len(subfolders) + len(names)
         if entries > MAX_COMPARED_FILES:
@@ -140,7 +139,10 @@ def digests_of(path: Path) -> dict[str, str] | None:
 
 def source_digest(module: str) -> str | None:
     """Return a digest of the Python files of a top-level module or package, or None if it is missing."""
-    spec = find_spec(module)
+    try:
+        spec = find_spec(module)
+    except ValueError:  # a loaded module without a spec
+        return None
     if spec is None or spec.origin is None:
         return None
     pattern = "**/*.py" if spec.submodule_search_locations else f"{module}.py"

@@ -26,7 +26,7 @@ class UserCode:
     Attributes:
         import_roots: the folders from which it is imported, in the order of the import path.
         paths: its files and packages, as far as they are known.
-        installed: the named top-level modules that are installed instead, such as a simulator from a wheel.
+        installed: the top-level modules that every node needs itself, such as a simulator from a wheel.
     """
 
     import_roots: list[Path]
@@ -37,25 +37,28 @@ class UserCode:
 def find_user_code(names: Iterable[str]) -> UserCode:
     """Return the code that dotted ``names`` refer to, and the loaded modules near it. Nothing is imported.
 
-    A loaded module counts if it is below the current folder or the folder of a named module, or beside the
-    main script.
+    A loaded module counts if it is below the folder that encloses the current one, below that of a named
+    module, or beside the main script. Any other that pip has not installed is listed as installed.
     """
     modules = set(filter(None, map(top_level_module, names)))
     found = [(module, root, path) for module in modules for root, path in _code_of(module)]
     named = [(root, path) for _, root, path in found if _is_users(path)]
-    folders = [Path.cwd(), *(root for root, _ in named)]
+    around = Path.cwd().parent if len(Path.cwd().parts) > 2 else Path.cwd()
+    folders = [around, *(root for root, _ in named)]
     script_folder = Path(sys.path[0]).resolve()
-    loaded = [
-        (root, path)
-        for root, path in _loaded_code()
-        if (root == script_folder or any(map(root.is_relative_to, folders))) and _is_users(path)
-    ]
+    installed = {module for module, _, path in found if _is_installed(str(path))} - _FRAMEWORKS
+    loaded = []
+    for root, path in _loaded_code():
+        if root == script_folder or any(map(root.is_relative_to, folders)):
+            loaded.append((root, path))
+        else:
+            installed.add(path.relative_to(root).parts[0].partition(".")[0])
     order = [Path(entry).resolve() for entry in sys.path]
     roots = {root for root, _ in named + loaded}
     return UserCode(
         sorted(roots, key=lambda root: (order.index(root) if root in order else len(order), root)),
         {path for _, path in named + loaded},
-        {module for module, _, path in found if _is_installed(str(path))} - _FRAMEWORKS,
+        installed,
     )
 
 
@@ -95,7 +98,7 @@ def _find_spec(module: str) -> ModuleSpec | None:
 
 
 def _loaded_code() -> Iterator[tuple[Path, Path]]:
-    """Yield the import root and the file of each loaded module that can be imported by its name."""
+    """Yield the import root and the file of each of the user's loaded modules that its name leads to."""
     for name, module in sys.modules.copy().items():
         file = getattr(module, "__dict__", {}).get("__file__")  # `getattr` would load a lazy module
         if not isinstance(file, str) or name.startswith("__") or _is_installed(file):
@@ -106,7 +109,8 @@ def _loaded_code() -> Iterator[tuple[Path, Path]]:
             relative = path.relative_to(path.parents[depth])
             if relative.parts[0].partition(".")[0] == name.partition(".")[0]:
                 root = path.parents[depth].resolve()
-                yield root, root / relative
+                if _is_users(root / relative):
+                    yield root, root / relative
 
 
 def _is_users(path: Path) -> bool:

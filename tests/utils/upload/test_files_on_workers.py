@@ -1,7 +1,6 @@
 """A worker reads the driver's files, or fails."""
 
 import glob
-import json
 import time
 from pathlib import Path
 
@@ -11,10 +10,9 @@ from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.foreign.factory import ForeignFactory
 from camac_dra.models.factory import make_actor
 from camac_dra.training.environments import check_training_setup
-from camac_dra.utils.config.config_file import read_config_file
+from camac_dra.utils.config.code_settings import stored_config
 from camac_dra.utils.config.config_loader import build_config, import_callable
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 from camac_dra.utils.upload import manifest
 from camac_dra.utils.upload.local_files import Severity, differences, local_copy, with_local_paths
 
@@ -168,19 +166,56 @@ class Network(Wide):
 
 def test_shared_disk_keeps_outputs_in_place_and_gives_what_stayed_behind(project):
     project.write({"events.log": "", "../outside/events.log": "", "big/a.csv": "1", ".gitignore": "big"})
+    project.write({"../outside/b.csv": "1", "depot.py": "def Depot(): pass"})
     logs = [str(project.folder / "events.log"), str(project.folder.with_name("outside") / "events.log")]
     project.upload({"logs": logs})
     project.become_worker(shared=True)
     assert with_local_paths(logs) == logs
-    assert read("big/a.csv") == "1"
+    assert read("big/a.csv") == read("../outside/b.csv") == "1"
+    assert import_callable("depot.Depot", "environment.factory").__code__.co_filename.startswith(
+        str(project.folder)
+    )
 
 
-def test_own_copy_of_what_stayed_behind_is_never_linked(project):
+def test_own_copy_of_what_stayed_behind_is_never_read(project):
     project.write({"big/a.csv": "new", ".gitignore": "big"})
     project.upload()
     project.become_worker(own_files={"big/a.csv": "stale"})
     assert differences() == []
     assert not Path("big").exists()
+
+
+def test_shared_folder_with_a_link_to_a_nodes_own_disk_is_not_used(project):
+    project.write({"../outside/a.csv": "new"})
+    Path("data").symlink_to("../outside")
+    project.upload()
+    Path("../outside").rename("../drivers_outside")
+    project.write({"../outside/a.csv": "stale"})
+    project.become_worker(shared=True)
+    assert differences() == []
+    assert read("data/a.csv") == "new"
+
+
+def test_workers_import_in_the_drivers_order(project, monkeypatch):
+    project.write({"v2/yard.py": "def Yard(): return 2", "yard.py": "def Yard(): return 1"})
+    monkeypatch.syspath_prepend(project.folder / "v2")
+    project.upload(factory="yard.Yard")
+    project.become_worker()
+    monkeypatch.syspath_prepend(project.work)  # as Ray does
+    assert import_callable("yard.Yard", "environment.factory")() == 2
+
+
+def test_keys_local_urls_and_linked_subfolders_are_compared(project):
+    project.write({"../outside/store/fee.txt": "new", "../outside/days/a": ""})
+    outside = project.folder.with_name("outside")
+    (outside / "days" / "current").symlink_to("../store")
+    cases = [{f"{outside}/store/fee.txt": 1}, f"sqlite:///{outside}/store/fee.txt", f"{outside}/days"]
+    project.upload({"cases": cases})
+    project.become_worker(own_files={"../outside/store/fee.txt": "stale", "../outside/days/a": ""})
+    (outside / "days" / "current").symlink_to("../store")
+    for case in cases:
+        with pytest.raises(ConfigurationError, match=r"fee\.txt differs from the driver's file"):
+            with_local_paths(case)
 
 
 def test_only_the_original_counts_as_shared(tmp_path):
@@ -205,8 +240,9 @@ def test_installed_simulator_is_compared(project, monkeypatch, own):
             import_callable("yard.Yard", "environment.factory")
 
 
-def test_ray_job_stores_paths_that_the_next_job_can_read(project, monkeypatch):
-    project.write({"sim/depot.yaml": "environment: {factory_options: {a: ./fee.txt, b: ../../outside/b}}"})
-    monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": {"working_dir": "gcs://a.zip"}}))
-    options = read_config_file("sim/depot.yaml")[0]["environment"]["factory_options"]
-    assert options == {"a": "sim/fee.txt", "b": str(project.folder.with_name("outside") / "b")}
+def test_path_that_a_ray_job_has_stored_leads_into_the_current_folder(project):
+    earlier = "/tmp/ray/session_1/runtime_resources/working_dir_files/_ray_pkg_1"
+    options = {"a": f"{earlier}/fee.txt", "b": f"{earlier}/absent/b", "c": "/data/c"}
+    stored = {"environment": {"factory": "depot.Depot", "factory_options": options, "max_episode_length": 5}}
+    config = stored_config(stored)
+    assert config.environment.factory_options == options | {"a": str(project.folder / "fee.txt")}

@@ -48,7 +48,7 @@ def test_folder_of_the_simulator_is_uploaded_without_runs_environments_and_hidde
 def test_folder_without_the_users_code_gives_only_the_named_files(project):
     project.write({"diary.txt": "1", "maps/a.csv": "1", "maps/b.csv": "1", "days/1.csv": "1"})
     assert project.upload(factory=None) == set()
-    assert project.summary == "Uploaded camac-dra"
+    assert project.summary.splitlines()[0] == "Uploaded camac-dra"
     assert project.runtime_env["working_dir"], "or workers would import their own copy of the current folder"
 
     options = {"map": "maps/a.csv", "days": "days/*.csv"}
@@ -163,6 +163,13 @@ def test_module_on_the_import_path_travels_with_its_data(project, monkeypatch, f
     assert {file.name for file in on_worker.iterdir()} == {"yard.py", "fee.txt"}
 
 
+def test_helper_in_a_neighbouring_folder_travels_too(project, monkeypatch):
+    project.write({"../outside/common.py": ""})
+    monkeypatch.syspath_prepend(project.folder.with_name("outside"))
+    importlib.import_module("common")
+    assert {name.rpartition("/")[2] for name in project.upload()} == {"depot.py", "common.py"}
+
+
 def test_home_folder_gives_only_the_subfolder_with_the_code(project, monkeypatch):
     project.write({"yard/yard.py": "", "yard/fee.txt": "1", "taxes.pdf": ""})
     monkeypatch.setenv("HOME", str(project.folder))
@@ -187,7 +194,7 @@ def test_ray_job_keeps_its_working_directory_modules_and_import_path(project, mo
     monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": job}))
     project.upload(factory="yard.Yard")
     assert "working_dir" not in project.runtime_env
-    assert project.summary == "Uploaded camac-dra, 1 file of the job (0 KiB: 'src/yard.py')"
+    assert project.summary.startswith("Uploaded camac-dra, 1 file of the job (0 KiB: 'src/yard.py')")
     assert project.runtime_env["py_modules"][0] == "gcs://b.zip"
     assert project.runtime_env["py_modules"][1].endswith("camac_dra")
     assert project.runtime_env["env_vars"] == {"PYTHONPATH": f"src{os.pathsep}/opt"}
