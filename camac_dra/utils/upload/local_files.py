@@ -25,8 +25,8 @@ from camac_dra.utils.upload.manifest import (
 from camac_dra.utils.upload.texts import map_paths
 
 _COPY_AGAIN = (
-    "Copy it to every node again, or keep it in the folder that is uploaded. If it is an output, name a path "
-    "in that folder or on a shared disk"
+    "Copy it to every node and name it by its absolute path, or move it where it is uploaded. If it is an "
+    "output, name a path that is uploaded or on a shared disk"
 )
 
 
@@ -110,15 +110,18 @@ class Upload:
         named = self.manifest.paths[text]
         if named.compared is None:
             return None
-        path = Path(self._absolute(named.compared))
-        if (difference := _compare_contents(path, named.digests)) and named.is_output:
+        path = Path(named.original.path)
+        digests = digests_of(Path(self._absolute(named.compared)))
+        if (difference := _compare_digests(path, digests, named.digests)) and named.is_output:
             reason = "counts as an output, since this run has changed it"
             return Difference(f"{path} differs from the driver's, but {reason}", Severity.WARNING)
         return difference
 
 
-def _compare_contents(path: Path, expected: dict[str, str] | None) -> Difference | None:
-    if expected is None or (digests := digests_of(path)) is None:
+def _compare_digests(
+    path: Path, digests: dict[str, str] | None, expected: dict[str, str] | None
+) -> Difference | None:
+    if expected is None or digests is None:
         limits = f"{MAX_COMPARED_FILES:,} files or {MAX_COMPARED_BYTES // 2**30} GiB"
         return Difference(f"{path} exceeds {limits}, and was not compared", Severity.WARNING)
     if changed := [name for name in digests if expected.get(name, digests[name]) != digests[name]]:
