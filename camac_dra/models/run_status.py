@@ -1,4 +1,4 @@
-"""What the user of a checkpoint must know about its training: an unfinished run, or starting weights."""
+"""The training status of a checkpoint, with caveats for an unfinished run or starting weights."""
 
 from __future__ import annotations
 

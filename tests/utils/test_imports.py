@@ -1,4 +1,4 @@
-"""One module imports the code that users name, and it refuses what is not trusted."""
+"""One module imports the code that users name, and it refuses untrusted names."""
 
 from __future__ import annotations
 

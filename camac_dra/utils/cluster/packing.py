@@ -1,4 +1,4 @@
-"""Copy what a run needs into temporary folders, from which Ray's runtime environment uploads it."""
+"""Temporary copies of a run's files, which Ray's runtime environment uploads."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterato
 
 
 def _originals(layout: Layout, selection: Selection) -> list[Original]:
-    """Return what a node must share with the driver to do without the upload."""
+    """Return the folders and links that a node must share with the driver to do without the upload."""
     if layout.is_jobs:
         return []
     inner = [*selection.folders - layout.targets.keys(), *filter(Path.is_symlink, selection.files)]

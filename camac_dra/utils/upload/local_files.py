@@ -72,7 +72,7 @@ class Upload:
             sys.path[:0] = map(self._absolute, manifest.import_roots.values())
 
     def local_path(self, text: str) -> str:
-        """Return the path at which this process finds what ``text`` names on the driver."""
+        """Return this process's path for the driver's path ``text``."""
         named = self.manifest.paths.get(text)
         if named is None or self._is_original(text):
             return text

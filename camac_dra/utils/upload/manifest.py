@@ -79,7 +79,7 @@ class NamedPath:
 
 @dataclass(frozen=True)
 class Manifest:
-    """What workers need to know of an upload.
+    """The driver's description of an upload, for its workers.
 
     Attributes:
         created_ns: the driver's time, before it looked at any file.

@@ -66,7 +66,7 @@ class Selection:
 
 
 def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], data: Set[Path]) -> Selection:
-    """Return what is uploaded, and warn of anything that is left out for its size.
+    """Return the files to upload, and warn of any that are left out for their size.
 
     Args:
         roots: the folders to search.

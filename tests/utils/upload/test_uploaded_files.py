@@ -1,4 +1,4 @@
-"""Which of the user's files are uploaded, and what the run says of them."""
+"""The selection of the user's files for upload, and the run's summary of it."""
 
 import importlib
 import json
