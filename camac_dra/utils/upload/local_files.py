@@ -79,6 +79,13 @@ class Upload:
         _raise_for(self.difference(text))
         return text if named.local == text else self._absolute(named.local)
 
+    def absolute_path(self, text: str) -> str:
+        """Return the `local_path` in a form that survives a change of folder, as in Ray Tune's trials."""
+        if text not in self.manifest.paths:
+            return text
+        start = self.manifest.folders[0].path if self._is_in_place else self._working_directory
+        return os.path.join(start, os.path.expanduser(self.local_path(text)))
+
     def difference(self, text: str) -> Difference | None:
         """Compare one of the manifest's paths with the driver's, once."""
         if text not in self._differences:
@@ -180,12 +187,16 @@ def local_copy(path: str) -> str:
         ConfigurationError: it was not uploaded, and this node's own is missing or differs from the driver's.
     """
     upload = received_upload()
-    return path if upload is None else upload.local_path(path)
+    return path if upload is None else upload.absolute_path(path)
 
 
 def with_local_paths(options: Any) -> Any:
-    """Return nested options for the user's code, with the `local_copy` of each path in them."""
-    return options if received_upload() is None else map_paths(options, local_copy)
+    """Return nested options for the user's code, with this process's path for each of the driver's.
+
+    A text that is valid as it is stays unchanged, since it may be a word that only resembles a path.
+    """
+    upload = received_upload()
+    return options if upload is None else map_paths(options, upload.local_path)
 
 
 if find_spec(PACKAGE) is not None:  # before Ray unpickles an actor's arguments, which imports the user's code

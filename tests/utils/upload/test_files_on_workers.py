@@ -34,6 +34,16 @@ def test_named_file_in_the_folder_is_read_from_the_upload(project, monkeypatch, 
     assert differences() == []
 
 
+@pytest.mark.parametrize("shared", [False, True])
+def test_data_file_is_found_after_a_change_of_folder(project, monkeypatch, tmp_path, shared):
+    project.write({"demand.csv": "new"})
+    project.upload(files=["demand.csv"])
+    project.become_worker(shared=shared, own_files={"demand.csv": "stale"})
+    assert differences() == []
+    monkeypatch.chdir(tmp_path)  # as Ray Tune does for each trial
+    assert read(local_copy("demand.csv")) == "new"
+
+
 def test_folders_patterns_and_nested_options_are_read_from_the_upload(project):
     project.write({"data/fee.txt": "new"})
     data = project.folder / "data"
