@@ -124,7 +124,8 @@ def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
     assert sampled_on_worker_node(launched) == {23}
     assert "Configuration: n2:/root/depot_copy/depot.yaml, last edited " in output
     assert "Deployed:" in output
-    succeed(launched, 2, "cd; " + re.search(r"Evaluate: +(.*--trust)", output)[1] + " --episodes 1")
+    printed = re.search(r"Evaluate: +(.*--trust)", output)[1]
+    assert "trained" in follow(f"ray exec ../{PROJECT}/cluster/local.yaml '{printed} --episodes 1'")
     uploads = list((launched.home(3).parent / "tmp").glob("ray/session_2*/runtime_resources/working*/*/*"))
     assert {"depot.py", "data"} <= {path.name for path in uploads}
     assert not {".env", "runs"} & {path.name for path in uploads}
