@@ -27,6 +27,7 @@ from pathlib import Path
 
 import camac_dra
 from camac_dra.run import COMMANDS, main
+from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.utils.cluster.ray_internals import saved_address
 from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.config.config_file import SHIPPED, read_config_file
@@ -130,10 +131,17 @@ def is_submitted() -> bool:
 
 def with_cluster(arguments: list[str]) -> list[str]:
     """Return the arguments, adding the running cluster's address if the command takes one and has none."""
-    command = COMMANDS.get(arguments[0] if arguments else "train", COMMANDS["train"])
     has_address = any(argument.partition("=")[0] == "--address" for argument in arguments)
-    address = None if has_address or "--address" not in command.arguments else running_cluster()
+    address = running_cluster() if _takes_address(arguments) and not has_address else None
     return arguments if address is None else [*arguments, "--address", address]
+
+
+def _takes_address(arguments: list[str]) -> bool:
+    name = arguments[0] if arguments and arguments[0] in COMMANDS else "train"
+    if name != "evaluate":
+        return "--address" in COMMANDS[name].arguments
+    counts = [count for option, count in pairwise(_words(arguments)) if option == "--num_workers"]
+    return any(count.isdecimal() and is_spread(int(count)) for count in counts)
 
 
 def running_cluster() -> str | None:

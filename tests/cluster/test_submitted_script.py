@@ -79,6 +79,10 @@ def test_run_without_the_users_code_stays_in_the_home_folder(train, tmp_path, ca
         (["--config", "a"], True),
         (["deploy"], True),
         (["export"], False),
+        (["evaluate", "--checkpoint", "a"], False),
+        (["evaluate", "--num_workers", "1"], False),
+        (["evaluate", "--num_workers", "many"], False),
+        (["evaluate", "--num_workers=2"], True),
         (["--address=b"], False),
     ],
 )
