@@ -1,7 +1,7 @@
 """One instance of a shop scheduling problem, and its schedule.
 
-Axes: N orders, J operations, O options. An option is one machine that can do one operation, so O equals J
-in a shop without a choice of machines.
+Axes: N orders, M machines, J operations, O options. An option is one machine that can do one operation, so O
+equals J in a shop without a choice of machines.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import numpy as np
 
 NO_FAMILY = -1  # such an operation always needs its set-up
 _ROUNDING = 1e-12  # relative; an order that ends this close to its due date is on time
-_BY_OPTION = ("machine", "time", "step", "setup", "family")
+_BY_OPTION = ("machine", "time", "step", "setup", "family", "running")
 _BY_ORDER = ("release", "due", "weight")
 
 
@@ -24,6 +24,9 @@ class Shop:
     """Orders with their routes. Options are sorted by order, and then by their position on its route.
 
     All times have one unit, and count from the same instant. A field is None if the shop has no such data.
+
+    A ``running`` operation is the first of its order, which is released at time 0. It has one option, whose
+    ``time`` is what is left, and no set-up. A machine runs at most one, from the time when it is available.
     """
 
     name: str
@@ -41,6 +44,11 @@ class Shop:
     release: np.ndarray | None = None  # (N,) when an order becomes known and may start, zero or more
     due: np.ndarray | None = None  # (N,) infinite for an order without one
     weight: np.ndarray | None = None  # (N,) the cost per unit of tardiness, zero or more
+    families: tuple[str, ...] = ()  # names, by code
+    running: np.ndarray | None = None  # (O,) whether the option is in progress at time 0
+    available: np.ndarray | None = None  # (M,) the time until which a machine does no work, zero or more
+    machine_family: np.ndarray | None = None  # (M,) that of the last operation before time 0, or `NO_FAMILY`
+    unit: float | None = None  # the length of the unit of time, in seconds
 
     @cached_property
     def operation(self) -> np.ndarray:
@@ -61,6 +69,13 @@ class Shop:
         """The index (O,) of each option's operation on its order's route."""
         operation = self.operation
         return operation - operation[np.searchsorted(self.order, self.order)]
+
+    @property
+    def step_names(self) -> list[str]:
+        """The name (O,) of each option's step, or else its position on the route, counted from 1."""
+        if self.step is not None and self.steps:
+            return [self.steps[step] for step in self.step]
+        return [str(position + 1) for position in self.position]
 
     @property
     def opening(self) -> float:
@@ -138,6 +153,20 @@ class Schedule:
     def option(self) -> np.ndarray:
         """The index (J,) of each operation's option."""
         return np.arange(len(self.spans)) if self.chosen is None else self.chosen
+
+    @property
+    def setups(self) -> np.ndarray:
+        """The set-up time (J,) with which each operation begins, or 0."""
+        shop, option = self.shop, self.option
+        if shop.setup is None or shop.family is None:
+            return np.zeros(len(option)) if shop.setup is None else shop.setup[option]
+        machine, family = shop.machine[option], shop.family[option]
+        by_start = np.lexsort((self.spans[:, 1], self.spans[:, 0], machine))
+        is_first = np.diff(machine[by_start], prepend=-1) > 0
+        initial = NO_FAMILY if shop.machine_family is None else shop.machine_family[machine[by_start]]
+        previous = np.empty_like(family)
+        previous[by_start] = np.where(is_first, initial, np.roll(family[by_start], 1))
+        return shop.setup[option] * ((family != previous) | (family == NO_FAMILY))
 
     @property
     def makespan(self) -> float:

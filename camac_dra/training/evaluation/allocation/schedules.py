@@ -12,7 +12,7 @@ from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, output_errors, writable_directory
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.reports import escape_csv_cell
-from camac_dra.utils.shop import Schedule, Shop
+from camac_dra.utils.shop import Schedule
 
 _COLUMNS = ("policy", "instance", "order", "step", "machine", "start", "end")
 
@@ -77,19 +77,12 @@ def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], 
 
 def _rows(policy: str, schedule: Schedule) -> Iterator[dict[str, str | float]]:
     shop = schedule.shop
-    steps = _step_names(shop)
+    steps = shop.step_names
     for option, times in zip(schedule.option, schedule.spans.tolist(), strict=True):
         order, machine = shop.orders[shop.order[option]], shop.machines[shop.machine[option]]
         names = map(escape_csv_cell, (policy, shop.name, order, steps[option], machine))
         numbers = (int(time) if time.is_integer() else time for time in times)
         yield dict(zip(_COLUMNS, (*names, *numbers), strict=True))
-
-
-def _step_names(shop: Shop) -> list[str]:
-    """Return the name of each option's step, or else its position on the route, counted from 1."""
-    if shop.step is not None and shop.steps:
-        return [shop.steps[step] for step in shop.step]
-    return [str(position + 1) for position in shop.position]
 
 
 def _chart_path(path: StrPath) -> Path:
