@@ -10,8 +10,12 @@ from collections.abc import Hashable
 from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import compress
+from typing import TYPE_CHECKING
 
 import numpy as np
+
+if TYPE_CHECKING:
+    from camac_dra.utils.timeline import Timeline
 
 NO_FAMILY = -1  # such an operation always needs its set-up
 _ROUNDING = 1e-12  # relative; an order that ends this close to its due date is on time
@@ -49,6 +53,7 @@ class Shop:
     available: np.ndarray | None = None  # (M,) the time until which a machine does no work, zero or more
     machine_family: np.ndarray | None = None  # (M,) that of the last operation before time 0, or `NO_FAMILY`
     unit: float | None = None  # the length of the unit of time, in seconds
+    timeline: Timeline | None = None  # the dates of the times
 
     @cached_property
     def operation(self) -> np.ndarray:

@@ -19,3 +19,6 @@ class ReadOptions:
     now: str | None = None  # the date of time 0
     plain: bool = False  # whether to read only routes and times, and to refuse a choice of machines
     limited: bool = True  # if false, there are no size limits, and an invalid best_known is ignored
+    hours: str | None = None  # the weekly working hours, such as "Mon-Fri 06:00-22:00"
+    holidays: str | None = None  # such as "2024-12-25,2024-12-27..2024-12-31"
+    time_zone: str | None = None  # of the working hours, and of dates without a UTC offset

@@ -1,0 +1,156 @@
+"""Convert between dates and a shop's working time.
+
+Shapes: T times or dates, S shifts. An instant is in seconds since 1970 in UTC, and a clock time is the same
+count on the local clock. They are equal if no time zone is known.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, tzinfo
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.utils.errors import TraceError
+
+DAY = 86_400  # seconds
+_THURSDAY = 3  # the weekday of 1970-01-01
+_MAX_YEARS = 200  # before or after time 0
+_MAX_SECONDS = _MAX_YEARS * 365 * DAY
+
+
+@dataclass(frozen=True)
+class Calendar:
+    """Weekly shifts, which may overlap. A shift belongs to the day on which it starts."""
+
+    shifts: tuple[tuple[int, int, int], ...]  # weekday from 0; start and end in seconds from its 00:00
+    holidays: tuple[tuple[int, int], ...] = ()  # the first and last day without shifts, counted from 1970
+
+    def spans(self, first: float, last: float, zone: tzinfo | None) -> tuple[np.ndarray, np.ndarray]:
+        """Return the starts and ends (S,) of disjoint, sorted spans with all work between two instants."""
+        days = np.arange(int(first // DAY) - 3, int(last // DAY) + 3)
+        is_open = np.ones(len(days), bool)
+        for begin, end in self.holidays:
+            is_open[days.searchsorted(begin) : days.searchsorted(end, "right")] = False
+        days = days[is_open]
+        shifts = np.array(self.shifts)
+        day, shift = np.nonzero((days[:, None] + _THURSDAY) % 7 == shifts[:, 0])
+        clock = DAY * days[day, None] + shifts[shift, 1:]  # (S, 2)
+        starts, ends = instants(clock[clock[:, 0].argsort()].ravel(), zone).reshape(-1, 2).T
+        covered = np.maximum.accumulate(np.append(-np.inf, ends))[:-1]
+        starts = np.maximum(starts, covered)
+        return starts[starts < ends], ends[starts < ends]
+
+
+@dataclass(frozen=True)
+class Timeline:
+    """The dates of a shop's times. Time passes only during the calendar's shifts."""
+
+    origin: float  # the instant of time 0, which may be in a break
+    unit: float  # the length of the unit of time, in seconds
+    zone: tzinfo | None = None
+    calendar: Calendar | None = None  # None if machines work around the clock
+
+    @property
+    def has_breaks(self) -> bool:
+        """Whether there are working hours or holidays."""
+        return self.calendar is not None
+
+    def dates(self, times: np.ndarray, *, ends: bool = False) -> pd.DatetimeIndex:
+        """Return the dates (T,) of ``times`` (T,) in whole seconds, with NaT for those that are not finite.
+
+        The time of a break becomes the start of the next shift or, for ``ends``, the end of the last one.
+
+        Raises:
+            TraceError: a date is centuries from time 0.
+        """
+        seconds = np.asarray(times, float) * self.unit
+        known = np.isfinite(seconds)
+        result = np.full(len(seconds), np.nan)
+        result[known] = self._instants_after(seconds[known], ends)
+        dates = pd.DatetimeIndex(result.astype("datetime64[s]"))
+        return dates if self.zone is None else dates.tz_localize(UTC).tz_convert(self.zone)
+
+    def times(self, dates: pd.DatetimeIndex) -> np.ndarray:
+        """Return the times (T,) of ``dates`` (T,), with NaN for NaT. Dates without a zone are local."""
+        dates = pd.DatetimeIndex(dates)
+        if dates.tz is None or self.zone is None:
+            return self.times_at(instants(_seconds(dates.tz_localize(None)), self.zone))
+        return self.times_at(_seconds(dates.tz_convert(None)))
+
+    def times_at(self, moments: np.ndarray) -> np.ndarray:
+        """Return the times (T,) of instants (T,), which may be NaN. All of a break has the same time."""
+        if self.calendar is None:
+            return (moments - self.origin) / self.unit
+        moments = np.append(moments, self.origin)
+        starts, ends = self.calendar.spans(np.nanmin(moments), np.nanmax(moments), self.zone)
+        worked = _worked(starts, ends, moments)
+        return (worked[:-1] - worked[-1]) / self.unit
+
+    def _instants_after(self, seconds: np.ndarray, are_ends: bool) -> np.ndarray:
+        """Return the instants (T,) at which so many ``seconds`` (T,) of work have passed since time 0."""
+        extremes = np.array([seconds.min(initial=0.0), seconds.max(initial=0.0)])
+        reach = extremes + np.array([-7 * DAY, 7 * DAY])
+        while np.abs(reach).max() <= 2 * _MAX_SECONDS:
+            if self.calendar is None:
+                return np.round(self.origin + seconds)
+            first, last = self.origin + reach
+            starts, ends = self.calendar.spans(first, last, self.zone)
+            totals = np.append(0.0, np.cumsum(ends - starts))  # (S + 1,) before each span
+            at_origin = _worked(starts, ends, np.array([self.origin]))
+            lowest, highest = np.round(at_origin + extremes)
+            is_short = np.array([lowest <= 0.0, highest >= totals[-1]])
+            if not is_short.any():
+                worked = np.round(at_origin + seconds)
+                span = totals.searchsorted(worked, "left" if are_ends else "right") - 1
+                return starts[span] + worked - totals[span]
+            reach[is_short] *= 2.0
+        raise TraceError(
+            f"the times reach over {_MAX_YEARS} years from time 0, which is too far for dates. Check their "
+            "unit, and the working hours"
+        )
+
+
+def instants(clock: np.ndarray, zone: tzinfo | None) -> np.ndarray:
+    """Return the instants (T,) at which a zone's clock first reaches the clock times (T,), which may be NaN.
+
+    So a repeated time means its first occurrence, and a skipped time means the moment of the clock change.
+    """
+    if zone is None:
+        return clock
+    by_old, by_new = (clock - _offsets(clock + margin, zone) for margin in (-DAY, DAY))
+    near = np.flatnonzero(np.abs(by_old - by_new) > 0.0)  # a clock change
+    result = by_old.astype(float)
+    late = near[clock_times(by_old[near], zone) != clock[near]]
+    result[late] = by_new[late]
+    skipped = late[clock_times(by_new[late], zone) != clock[late]]
+    low, high = np.floor(by_new[skipped]), np.ceil(by_old[skipped])
+    while (high - low > 1.0).any():
+        middle = (low + high) // 2
+        has_changed = clock_times(middle, zone) >= clock[skipped]
+        low, high = np.where(has_changed, low, middle), np.where(has_changed, middle, high)
+    result[skipped] = high
+    return result
+
+
+def clock_times(moments: np.ndarray, zone: tzinfo | None) -> np.ndarray:
+    """Return a zone's clock times (T,) at the instants (T,)."""
+    return moments if zone is None else moments + _offsets(moments, zone)
+
+
+def _offsets(moments: np.ndarray, zone: tzinfo) -> np.ndarray:
+    """Return the seconds (T,) by which a zone is ahead of UTC at the instants (T,)."""
+    dates = pd.DatetimeIndex(np.floor(moments).astype("datetime64[s]"))
+    return _seconds(dates.tz_localize(UTC).tz_convert(zone).tz_localize(None)) - _seconds(dates)
+
+
+def _seconds(dates: pd.DatetimeIndex) -> np.ndarray:
+    return (dates.to_numpy() - np.datetime64(0, "s")) / np.timedelta64(1, "s")
+
+
+def _worked(starts: np.ndarray, ends: np.ndarray, moments: np.ndarray) -> np.ndarray:
+    """Return the seconds (T,) of the spans (S,) that lie before each instant (T,)."""
+    totals = np.append(0.0, np.cumsum(ends - starts))
+    begun = starts.searchsorted(moments)
+    return totals[begun] - np.maximum(np.append(-np.inf, ends)[begun] - moments, 0.0)
