@@ -29,6 +29,7 @@ TEST = [
     "pytest-cov>=7",
     "hypothesis>=6.100",
     "import-linter>=2.5",
+    "simpy>=4.1",
     *ONNX,
     *(requirement for extra in ENVIRONMENTS.values() for requirement in extra),
 ]
