@@ -1,7 +1,7 @@
 """The job shop's auctions, in which all idle machines are on offer at once.
 
-The clock runs from one step of auctions to the next. Every step ends at least one operation, so a shop needs
-at most one step per operation. The floor gains the entry ``bidding`` (B, N): whether an order may bid for its
+The clock runs from one step of auctions to the next. Every step ends an operation or a machine's absence, which
+bounds the number of steps. The floor gains the entry ``bidding`` (B, N): whether an order may bid for its
 next machine. It is all False once the shop is done.
 
 Axes: B environments, N orders, M machines.
@@ -9,6 +9,7 @@ Axes: B environments, N orders, M machines.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
@@ -20,12 +21,44 @@ from camac_dra.environment.scenarios.job_shop.events import (
     advance,
     copied,
     next_options,
+    open_floor,
     start_operation,
 )
-from camac_dra.environment.scenarios.job_shop.outlook import ROUNDING
+from camac_dra.environment.scenarios.job_shop.outlook import ROUNDING, ShopView
 from camac_dra.utils.compilation import compiled, inlined
+from camac_dra.utils.shop import Shop
 
 _AUCTION = np.dtype([("earliest_end", np.float64), ("num_waiting", np.int64), ("num_bidders", np.int64)])
+
+
+def open_shops(
+    shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: float, num_orders: int, num_machines: int
+) -> World:
+    """Return the `open_floor` of B ``shops`` at their first auctions, in which even a lone order bids."""
+    world = open_floor(shops, real_times, sigma, num_orders, num_machines)
+    mean = world["mean"][:, None, None]
+    world |= {
+        "bidding": np.zeros(world["length"].shape, bool),
+        "relative_times": world["times"] / mean,
+        "relative_work": world["work"] / mean,
+    }
+    _find_first_bidders(Floor.of(world), world["bidding"], np.empty(num_machines, _AUCTION))
+    return world
+
+
+def view_of(world: World) -> ShopView:
+    """Return the agents' view of the shops."""
+    clock = world["clock"][:, None]
+    mean = world["mean"][:, None]
+    return ShopView(
+        route=world["route"],
+        time=world["relative_times"],
+        work=world["relative_work"],
+        begun=world["begun"],
+        length=world["length"],
+        arrival=np.maximum(world["ready"] - clock, 0.0) / mean,
+        busy=np.maximum(world["free"] - clock, 0.0) / mean,
+    )
 
 
 def run_to_next_auction(world: World, winners: np.ndarray, min_bidders: int) -> World:
@@ -38,6 +71,14 @@ def run_to_next_auction(world: World, winners: np.ndarray, min_bidders: int) -> 
     auctions = np.empty(world["free"].shape[1], _AUCTION)
     _run_shops(Floor.of(world), world["bidding"], winners, auctions, min_bidders)
     return world
+
+
+@compiled
+def _find_first_bidders(floor: Floor, bidding: np.ndarray, auctions: Any) -> None:
+    for env in range(len(floor.clock)):
+        while not _mark_bidders(floor, env, bidding[env], auctions):
+            if not advance(floor, env):
+                break
 
 
 @compiled

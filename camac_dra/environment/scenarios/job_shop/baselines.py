@@ -68,12 +68,9 @@ class TabuPlanner(Heuristic):
         is_open = _is_open(floor["begun"][index], floor["length"][index], ranks.shape[1])
         order = np.nonzero(is_open)[0]
         machine, time = floor["route"][index][is_open], floor["times"][index][is_open]
+        shop = order, machine, time, floor["ready"][index], floor["free"][index]
         sequence = tabu_search(
-            order,
-            machine,
-            time,
-            order_ready=floor["ready"][index],
-            machine_ready=floor["free"][index],
+            *shop,
             sequence=np.argsort(ranks[is_open]) if step else None,
             moves=self._settings.replanning_moves if step else self._settings.tabu_moves,
             seed=step,
@@ -81,7 +78,7 @@ class TabuPlanner(Heuristic):
         if self._settings.sigma:  # the gaps are only expected, so filling one may delay the critical path
             ranks[is_open] = np.argsort(sequence)
         else:
-            ranks[is_open] = shift_left(order, machine, time, sequence)
+            ranks[is_open], _ = shift_left(*shop, sequence)
 
 
 def _is_open(begun: np.ndarray, length: np.ndarray, width: int) -> np.ndarray:

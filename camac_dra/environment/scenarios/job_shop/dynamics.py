@@ -16,15 +16,13 @@ import numpy as np
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
-from camac_dra.environment.scenarios.job_shop import events
-from camac_dra.environment.scenarios.job_shop.auctions import run_to_next_auction
+from camac_dra.environment.scenarios.job_shop.auctions import open_shops, run_to_next_auction, view_of
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
 from camac_dra.environment.scenarios.job_shop.instances import (
     Settings,
     machine_names,
 )
-from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.state import EnvironmentState
@@ -49,9 +47,9 @@ class JobShop(ShopScenario):
         """Make room for the largest shop. A single shop also names the agents and the resources."""
         settings = cls.options_of(problem)
         shops = settings.read()
-        sizes = [(len(shop.orders), len(shop.machines), len(shop.time)) for shop in shops]
+        sizes = [(len(shop.orders), len(shop.machines), _max_steps(shop)) for shop in shops]
         sizes = sizes or [(orders, machines, orders * machines) for orders, machines in settings.shapes]
-        orders, machines, operations = map(max, zip(*sizes, strict=True))
+        orders, machines, steps = map(max, zip(*sizes, strict=True))
         is_named = len(shops) == 1
         return {
             "num_agents": orders,
@@ -59,7 +57,7 @@ class JobShop(ShopScenario):
             "weights": [1.0] * orders,  # drawing them would make a shop's real times depend on its batch
             "num_resources": machines,
             "resource_limits": dict.fromkeys(shops[0].machines if is_named else machine_names(machines), 1.0),
-            "max_episode_length": operations,
+            "max_episode_length": steps,
         }
 
     @classmethod
@@ -84,17 +82,11 @@ class JobShop(ShopScenario):
 
     def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
         shops, real_times = self.settings.draw(self._file, numbers, rng)
-        floor = events.open_floor(shops, real_times, self.settings.sigma, self.num_agents, self.num_resources)
+        floor = open_shops(shops, real_times, self.settings.sigma, self.num_agents, self.num_resources)
         operation_counts = np.zeros((self.num_envs, self.num_agents, self.num_resources))
         for counts, shop in zip(operation_counts, shops, strict=True):
             np.add.at(counts, (shop.order, shop.machine), 1.0)
-        mean = floor["mean"][:, None, None]
-        return shops, floor | {
-            "bidding": floor["length"] > 0,
-            "relative_times": floor["times"] / mean,
-            "relative_work": floor["work"] / mean,
-            "operation_counts": operation_counts,  # (B, N, M)
-        }
+        return shops, floor | {"operation_counts": operation_counts}  # (B, N, M)
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
@@ -102,7 +94,7 @@ class JobShop(ShopScenario):
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
-        return describe_bidders(_view(state.world), state.world["bidding"])
+        return describe_bidders(view_of(state.world), state.world["bidding"])
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
         """Hand the machines to the winners, and advance to the next auction.
@@ -136,15 +128,5 @@ class JobShop(ShopScenario):
         return tuple(replace(schedule, chosen=None) for schedule in super().schedules(world))
 
 
-def _view(floor: World) -> ShopView:
-    clock = floor["clock"][:, None]
-    mean = floor["mean"][:, None]
-    return ShopView(
-        route=floor["route"],
-        time=floor["relative_times"],
-        work=floor["relative_work"],
-        begun=floor["begun"],
-        length=floor["length"],
-        arrival=np.maximum(floor["ready"] - clock, 0.0) / mean,
-        busy=np.maximum(floor["free"] - clock, 0.0) / mean,
-    )
+def _max_steps(shop: Shop) -> int:
+    return len(shop.time) + (0 if shop.available is None else int(np.count_nonzero(shop.available)))

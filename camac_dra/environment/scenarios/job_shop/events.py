@@ -22,6 +22,7 @@ from camac_dra.utils.compilation import compiled, inlined
 from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 
 IDLE = -1
+UNAVAILABLE = -2
 _SIMULTANEOUS = 1e-9  # in mean operation times; closer events differ only by rounding
 _SHARE_EXPONENT = 3  # an option that takes twice as long is expected to run an eighth as often
 _OPTION = np.dtype(
@@ -67,7 +68,8 @@ class Floor(NamedTuple):
     num_open: np.ndarray  # (B,)
     running: np.ndarray  # (B, N) whether an order is being processed
     current: np.ndarray  # (B, N) the option that it started last
-    holder: np.ndarray  # (B, M) the order that a machine processes or waits for, or `IDLE`
+    holder: np.ndarray  # (B, M) the order that a machine processes or waits for, `IDLE` or `UNAVAILABLE`
+    available: np.ndarray  # (B, M) the time until which a machine does no work
     family: np.ndarray  # (B, M) that of a machine's last operation
     changed: np.ndarray  # (B, M) set when a machine becomes free, or an order joins its queue
     starts: np.ndarray  # (B, N, L + 1) the start times of the operations that have begun
@@ -97,11 +99,19 @@ def copied(world: World, *names: str) -> World:
 def open_floor(
     shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: float, num_orders: int, num_machines: int
 ) -> World:
-    """Return the floor of B ``shops`` at their first releases, padded to a common size."""
+    """Return the floor of B ``shops`` at their first events, padded to a common size.
+
+    The operations that are `Shop.running` have started.
+    """
     world = _routes(shops, num_orders, num_machines)
     by_order, by_machine, by_option = (world[name].shape for name in ("ready", "free", "options"))
     releases = [np.zeros(len(shop.orders)) if shop.release is None else shop.release for shop in shops]
     release = padded(releases, num_orders, np.inf)
+    missing = np.empty(0)
+    available = padded(
+        [missing if shop.available is None else shop.available for shop in shops], num_machines, 0.0
+    )
+    families = [missing if shop.machine_family is None else shop.machine_family for shop in shops]
     world |= {
         "mean": np.array([shop.time.mean() for shop in shops]),
         "sigma": np.full(len(shops), sigma, float),
@@ -112,8 +122,9 @@ def open_floor(
         "num_open": np.zeros(len(shops), np.int64),
         "running": np.zeros(by_order, bool),
         "current": np.zeros(by_order, np.int64),
-        "holder": np.full(by_machine, IDLE),
-        "family": np.full(by_machine, NO_FAMILY),
+        "holder": np.where(available > 0.0, UNAVAILABLE, IDLE),
+        "available": available,
+        "family": padded(families, num_machines, NO_FAMILY).astype(np.int64),
         "changed": np.zeros(by_machine, bool),
         "starts": np.zeros(world["times"].shape),
         "chosen": np.zeros(by_option, bool),
@@ -121,7 +132,8 @@ def open_floor(
         "real_times": padded(real_times, by_option[1], 0.0),
         "real_ready": np.zeros(by_order),
     }
-    _advance_all(Floor.of(world))
+    running = padded([missing if shop.running is None else shop.running for shop in shops], by_option[1], 0.0)
+    _open_shops(Floor.of(world), running > 0.0)
     return world
 
 
@@ -141,8 +153,8 @@ def _routes(shops: Sequence[Shop], num_orders: int, num_machines: int) -> World:
     route, counts = np.zeros((2, *size), np.int64)
     options = np.zeros((len(shops), max(len(shop.time) for shop in shops)), _OPTION)
     for index, shop in enumerate(shops):
-        own, first = options[index, : len(shop.time)], shop.first_option
-        _fill_options(own, shop)
+        own, first = options_table(shop), shop.first_option
+        options[index, : len(own)] = own
         cells = index, shop.order[first], positions[index][first]
         times[cells] = np.add.reduceat(own["load"], first)
         route[cells] = shop.machine[first]
@@ -155,12 +167,15 @@ def _routes(shops: Sequence[Shop], num_orders: int, num_machines: int) -> World:
     }
 
 
-def _fill_options(options: np.ndarray, shop: Shop) -> None:
+def options_table(shop: Shop) -> np.ndarray:
+    """Return a shop's options (O,) as records for compiled code."""
+    options = np.zeros(len(shop.time), _OPTION)
     options["machine"] = shop.machine
     options["family"] = NO_FAMILY if shop.family is None else shop.family
     options["time"] = shop.time
     options["setup"] = 0.0 if shop.setup is None else shop.setup
     options["share"], options["load"] = expected_loads(shop)
+    return options
 
 
 def expected_loads(shop: Shop) -> tuple[np.ndarray, np.ndarray]:
@@ -238,23 +253,36 @@ def _close_order(floor: Floor, env: int, order: int) -> None:
 
 
 @compiled
-def _advance_all(floor: Floor) -> None:
+def _open_shops(floor: Floor, running: np.ndarray) -> None:
+    """Advance to the first event, and resume each ``running`` (B, O) option once its machine is available."""
     for env in range(len(floor.clock)):
         advance(floor, env)
+        now = floor.clock[env]
+        for order, index in enumerate(floor.first_option[env, :, 0]):
+            if floor.length[env, order] and running[env, index]:
+                floor.clock[env] = max(now, floor.available[env, floor.options[env, index].machine])
+                start_operation(floor, env, order, index)
+        floor.clock[env] = now
 
 
 @inlined
 def advance(floor: Floor, env: int) -> bool:
-    """Move one shop's clock to its next releases and ends of operations. Return False if there are none."""
+    """Move one shop's clock to its next events, or return False if there are none.
+
+    Events are releases, ends of operations and, while there is work to start, returns of machines.
+    """
     earliest = _next_release(floor, env)
-    for order in floor.holder[env]:
-        if order != IDLE:
+    has_work = floor.num_open[env] > 0 or earliest < np.inf
+    for machine, order in enumerate(floor.holder[env]):
+        if order == UNAVAILABLE:
+            earliest = min(earliest, floor.available[env, machine] if has_work else np.inf)
+        elif order != IDLE:
             earliest = min(earliest, floor.real_ready[env, order])
     if earliest == np.inf:
         return False
     until = earliest + _SIMULTANEOUS * floor.mean[env]
     _release_orders(floor, env, until)
-    _end_operations(floor, env, until)
+    _free_machines(floor, env, until)
     _update_expectations(floor, env)
     return True
 
@@ -276,13 +304,17 @@ def _release_orders(floor: Floor, env: int, until: float) -> None:
 
 
 @inlined
-def _end_operations(floor: Floor, env: int, until: float) -> None:
+def _free_machines(floor: Floor, env: int, until: float) -> None:
     for machine, order in enumerate(floor.holder[env]):
-        if order != IDLE and floor.real_ready[env, order] <= until:
+        if order == UNAVAILABLE and floor.available[env, machine] <= until:
+            floor.clock[env] = max(floor.clock[env], floor.available[env, machine])
+        elif order >= 0 and floor.real_ready[env, order] <= until:
             floor.running[env, order] = False
-            floor.holder[env, machine] = IDLE
-            floor.changed[env, machine] = True
             _make_ready(floor, env, order, floor.real_ready[env, order])
+        else:
+            continue
+        floor.holder[env, machine] = IDLE
+        floor.changed[env, machine] = True
 
 
 @inlined
@@ -304,8 +336,8 @@ def mark_queues(floor: Floor, env: int, order: int) -> None:
 def _update_expectations(floor: Floor, env: int) -> None:
     clock = floor.clock[env]
     for machine, order in enumerate(floor.holder[env]):
-        if order == IDLE:
-            floor.free[env, machine] = clock
+        if order < 0:
+            floor.free[env, machine] = max(clock, floor.available[env, machine])
         else:
             index = floor.current[env, order]
             option = floor.options[env, index]

@@ -95,19 +95,27 @@ def tabu_search(
     return search.best_sequence
 
 
-def shift_left(order: np.ndarray, machine: np.ndarray, time: np.ndarray, sequence: np.ndarray) -> np.ndarray:
-    """Return each operation's position (J,) on its machine, after moving it to the first idle gap that fits.
+def shift_left(
+    order: np.ndarray,
+    machine: np.ndarray,
+    time: np.ndarray,
+    order_ready: np.ndarray,
+    machine_ready: np.ndarray,
+    sequence: np.ndarray,
+) -> tuple[np.ndarray, np.ndarray]:
+    """Move each operation to the first idle gap that fits; return its position on its machine and its start.
 
-    The arguments are those of `tabu_search`, with all release times 0. The result is an active schedule, in
-    which no operation starts later than under ``sequence``.
+    The arguments are those of `tabu_search`. The result is an active schedule, in which no operation starts
+    later than under ``sequence``.
     """
     tolerance = RELATIVE_TOLERANCE * time.max(initial=0.0)
     start, end = np.zeros((2, len(time)))
-    order_ready = dict.fromkeys(order, 0.0)
+    order_ready = order_ready.astype(float)
     queues = dict.fromkeys(machine, np.empty(0, np.int64))  # each machine's operations so far
     for operation in sequence:
         queue, ready = queues[machine[operation]], order_ready[order[operation]]
-        earliest = np.maximum(ready, np.append(0.0, end[queue]))  # in each gap, and after the last operation
+        gaps = np.append(machine_ready[machine[operation]], end[queue])  # their beginnings; the last is open
+        earliest = np.maximum(ready, gaps)
         fits = earliest[:-1] + time[operation] <= start[queue] + tolerance
         fits &= earliest[:-1] + tolerance < end[queue]  # overtaking within one instant could deadlock
         gap = np.append(fits, True).argmax()
@@ -117,7 +125,7 @@ def shift_left(order: np.ndarray, machine: np.ndarray, time: np.ndarray, sequenc
     position = np.empty(len(time), np.int64)
     for queue in queues.values():
         position[queue] = np.arange(len(queue))
-    return position
+    return position, start
 
 
 def _chunks(start: int, stop: int, work_per_step: int) -> Iterator[tuple[int, int]]:

@@ -11,19 +11,20 @@ from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders, p
 
 def with_and_without_shifting(shops, monkeypatch):
     shifted = evaluate(baselines.TabuPlanner(), shops, 4, 0).schedules
-    monkeypatch.setattr(baselines, "shift_left", lambda order, machine, time, sequence: np.argsort(sequence))
+    monkeypatch.setattr(baselines, "shift_left", lambda *arguments: (np.argsort(arguments[-1]), None))
     return zip(shifted, evaluate(baselines.TabuPlanner(), shops, 4, 0).schedules, strict=True)
 
 
 @pytest.mark.parametrize(("time", "positions"), [(0.1 + 0.2, [0, 1, 0]), (0.31, [0, 0, 1])])
 def test_an_operation_moves_only_into_a_gap_that_fits(time, positions):
     order, machine = np.array([0, 0, 1]), np.array([0, 1, 1])
-    assert shift_left(order, machine, np.array([0.3, 1.0, time]), np.arange(3)).tolist() == positions
+    shop = order, machine, np.array([0.3, 1.0, time]), np.zeros(2), np.zeros(2)
+    assert shift_left(*shop, np.arange(3))[0].tolist() == positions
 
 
 def test_operations_within_one_instant_keep_their_sequence():
     zeros = np.zeros(3, int)
-    assert shift_left(zeros, zeros, np.zeros(3), np.arange(3)).tolist() == [0, 1, 2]
+    assert shift_left(zeros, zeros, *np.zeros((3, 3)), np.arange(3))[0].tolist() == [0, 1, 2]
 
 
 @pytest.mark.parametrize("seed", [None, 0, 1, 2])

@@ -24,11 +24,12 @@ def split_history(shops: Sequence[Shop], path: str) -> tuple[tuple[Shop, ...], t
     """Return the earlier and the later half of the history in the file ``path``.
 
     Several instances are divided by their first releases, and then by their sequence. A single one is divided
-    by its orders' releases, or else by their due dates.
+    by its orders' releases, or else by their due dates. Each half starts with an empty, available shop.
 
     Raises:
         TraceError: nothing tells earlier orders from later ones, or only one half has due dates.
     """
+    shops = [replace(shop, running=None, available=None, machine_family=None) for shop in shops]
     if len(shops) == 1:
         shops = _split_by_date(shops[0], path)
     else:
