@@ -28,16 +28,25 @@ ORDER_FLAGS = {
         "DATE",
         "Start the schedule at this date, as in 2024-03-01T08:00, instead of the earliest release date.",
     ),
+    "--hours": option(
+        "SHIFTS",
+        'Set the working hours, as in "Mon-Fri 06:00-22:00, Sat 06:00-14:00". By default, work never stops.',
+    ),
+    "--holidays": option("DATES", "Start no shift on these days, as in 2024-05-01,2024-12-24..2024-12-31."),
+    "--time_zone": option(
+        "ZONE",
+        "Read the working hours and local dates in this zone, as in Europe/Berlin, with its clock changes.",
+    ),
 }
 OPTIONS = "environment.dynamics.options"
 TEST_OPTIONS = f"{OPTIONS}.evaluation"
 _NAMES = tuple(name.removeprefix("--") for name in ORDER_FLAGS)
 
 
-def order_flags(args: argparse.Namespace) -> dict[str, Any]:
+def order_flags(args: argparse.Namespace, *, needs_data: bool = True) -> dict[str, Any]:
     """Return the scenario's options that the given `ORDER_FLAGS` stand for."""
     flags = {name: getattr(args, name) for name in _NAMES if getattr(args, name) is not None}
-    if flags and args.data is None:
+    if flags and needs_data and args.data is None:
         raise ConfigurationError(
             f"--{next(iter(flags))}: describes a file of orders, so it needs --data FILE"
         )

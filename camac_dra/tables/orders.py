@@ -19,9 +19,11 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables import shop_limits
+from camac_dra.tables.order_table.frames import FrameTable
 from camac_dra.tables.order_table.headings import REQUIRED, role_of
-from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
-from camac_dra.tables.order_table.reading import read_rows
+from camac_dra.tables.order_table.option_rules import invalid_options
+from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK, ReadOptions
+from camac_dra.tables.order_table.reading import Reading, read_rows
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_formats import has_instance, parse_instances
 from camac_dra.tables.strict_csv import resolve_path
@@ -49,9 +51,24 @@ def read_orders(path: str, options: ReadOptions) -> Orders:
     """Read a file or ``builtin:NAME``. An unchanged file is parsed once; the caller owns the result.
 
     Raises:
-        TraceError: the file is unreadable, malformed or too large, or an option has no effect on it.
+        TraceError: the file is unreadable, malformed or too large, or an option is invalid or needless.
     """
     return pickle.loads(_pickled_orders(path, options, _version(Path(resolve_path(path)))))
+
+
+def read_order_frame(frame: pd.DataFrame, options: ReadOptions, name: str = "orders") -> Orders:
+    """Read a table in memory by the rules of `read_orders`. Nothing is logged, cached or changed.
+
+    Cells may also hold numbers, booleans, dates, durations, lists and missing values. ``name`` stands for the
+    table in messages, and names its shop unless there is a column ``instance``.
+
+    Raises:
+        TraceError: the table is malformed or too large, or an option is invalid or needless.
+    """
+    _check_options(options)
+    if options.sheet is not None:
+        raise TraceError(f"--sheet: would have no effect, because {name} is not a workbook. Remove it")
+    return _build_orders(name, options, *_read_table(FrameTable(name, frame, options), name))
 
 
 def read_shops(path: str, *, limited: bool = True) -> tuple[Shop, ...]:
@@ -89,7 +106,7 @@ def refuse_operations(
     options = ReadOptions(plain=True, limited=False)
     if _is_table(file := _open(path, options), options):
         table = OrderTable(path, file, options)
-        rows = read_rows(table, _stem(path))
+        rows = read_rows(table, _stem(path)).rows
         route = rows[(rows["instance"] == shop.name) & (rows["order"] == order)].sort_values("rank")
         table.refuse(rows.index == route.index[shop.position[first]], column, rule, known)
     value = shop.machines[shop.machine[first]] if column == "machine" else f"{shop.time[first]:g}"
@@ -111,22 +128,35 @@ def _version(file: Path) -> tuple[int, ...] | None:
 
 @lru_cache(maxsize=4)  # `read_cached` skips files above 4 MiB, which are well within the limits
 def _pickled_orders(path: str, options: ReadOptions, _key: object) -> bytes:
+    _check_options(options)
     file = _open(path, options)
     is_table = _is_table(file, options)
     if options.limited:
         shop_limits.check_length(path, file, is_table)
-    rows, layout, notes = (_read_table if is_table else _read_text)(path, file, options)
-    instances = rows.groupby("instance", sort=False)
+    if is_table:
+        contents = _read_table(OrderTable(path, file, options), _stem(path))
+    else:
+        contents = _read_text(path, file, options)
+    return pickle.dumps(_build_orders(path, options, *contents))
+
+
+def _check_options(options: ReadOptions) -> None:
+    for name, rule in invalid_options(options):
+        raise TraceError(f"--{name}: {rule}")
+
+
+def _build_orders(path: str, options: ReadOptions, reading: Reading, layout: str, notes: list[str]) -> Orders:
+    instances = reading.rows.groupby("instance", sort=False)
     if options.limited:
         shop_limits.check_instances(path, instances.ngroups)
-    shops = tuple(_build_shop(str(name), group) for name, group in instances)
+    shops = tuple(_build_shop(str(name), reading._replace(rows=rows)) for name, rows in instances)
     for shop in shops:
         subject = f"{path}: instance {shop.name!r}"
         shop_limits.check_times(subject, shop)
         if options.limited:
             shop_limits.check_size(subject, shop, options.plain)
             shop_limits.check_best_known(subject, shop)
-    return pickle.dumps(Orders(shops, layout, tuple(notes)))
+    return Orders(shops, layout, tuple(notes))
 
 
 def _open(path: str, options: ReadOptions) -> TextFile:
@@ -147,23 +177,21 @@ def _is_table(file: TextFile, options: ReadOptions) -> bool:
     return not missing or (is_likely and not is_comment)
 
 
-def _read_table(path: str, file: TextFile, options: ReadOptions) -> tuple[pd.DataFrame, str, list[str]]:
-    """Return the rows of a CSV file or a workbook as `read_rows` does, then its layout and the notes."""
-    table = OrderTable(path, file, options)
-    if options.limited:
-        shop_limits.check_rows(path, len(table.cells))
+def _read_table(table: OrderTable, default_instance: str) -> tuple[Reading, str, list[str]]:
+    """Return the values of a table, then its layout and the notes."""
+    if table.options.limited:
+        shop_limits.check_rows(table.path, len(table.cells))
         if "instance" not in table:  # the usual excess is found without converting any cells
-            shop_limits.check_orders(f"{path}:", table.cells["order"].nunique(), options.plain)
+            shop_limits.check_orders(f"{table.path}:", table.cells["order"].nunique(), table.options.plain)
     with np.errstate(over="ignore"):  # the finished shops are checked for that
-        rows = read_rows(table, _stem(path))
-    return rows, table.describe_columns(), table.notes
+        reading = read_rows(table, default_instance)
+    return reading, table.describe_columns(), table.notes
 
 
-def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[pd.DataFrame, str, list[str]]:
+def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading, str, list[str]]:
     """Read a benchmark's text file, with the results of `_read_table`."""
-    for name in ("columns", "time_unit", "now"):
-        if getattr(options, name):
-            raise TraceError(f"--{name}: would have no effect, because {path} is not a table. Remove it")
+    for name in options.given(("columns", "time_unit", *DATE_OPTIONS)):
+        raise TraceError(f"--{name}: would have no effect, because {path} is not a table. Remove it")
     text = b"".join(with_line_feeds(file.chunks())).decode()
     notes: list[str] = []
     records = [
@@ -180,19 +208,21 @@ def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[pd.Data
         if options.plain:
             raise TraceError(f"{path}: this scenario has no alternative machines. Instead, {USE_ORDER_BOOK}")
         rows["step"] = rows["rank"].astype(str)
-    return rows, _TEXT_LAYOUT, notes
+    return Reading(rows), _TEXT_LAYOUT, notes
 
 
 def _stem(path: str) -> str:
     return Path(path.removesuffix(".gz")).stem
 
 
-def _build_shop(name: str, rows: pd.DataFrame) -> Shop:
+def _build_shop(name: str, reading: Reading) -> Shop:
+    rows = reading.rows
     order, orders = pd.factorize(rows["order"].to_numpy())
     by_route = np.lexsort((rows["rank"], order))
     order = order[by_route]
     columns = {column: rows[column].to_numpy()[by_route] for column in rows.columns}
     machines = sorted(set(columns["machine"]), key=_natural_key)
+    machine = pd.Index(machines).get_indexer(pd.Index(columns["machine"]))
     first = order.searchsorted(np.arange(len(orders)))
     fields: dict[str, Any] = {field: columns.get(field) for field in ("time", "setup", "optimal_start")}
     for field in ("release", "due", "weight"):
@@ -204,7 +234,8 @@ def _build_shop(name: str, rows: pd.DataFrame) -> Shop:
     if "family" in columns:
         has_family = columns["family"] != ""
         fields["family"] = np.full(len(order), NO_FAMILY)
-        fields["family"][has_family] = pd.factorize(columns["family"][has_family])[0]
+        fields["family"][has_family], families = pd.factorize(columns["family"][has_family])
+        fields["families"] = tuple(families)
     best_known = columns["best_known"][0] if "best_known" in columns else np.nan
     if np.isnan(best_known) and "optimal_start" in rows:
         best_known = (rows["optimal_start"] + rows["time"]).max()
@@ -213,10 +244,32 @@ def _build_shop(name: str, rows: pd.DataFrame) -> Shop:
         orders=tuple(orders),
         machines=tuple(machines),
         order=order,
-        machine=pd.Index(machines).get_indexer(pd.Index(columns["machine"])),
+        machine=machine,
         best_known=None if np.isnan(best_known) else float(best_known),
+        unit=reading.unit,
+        timeline=reading.timeline,
         **fields,
+        **_state(columns, machine, fields.get("families", ())),
     )
+
+
+def _state(columns: dict[str, np.ndarray], machine: np.ndarray, families: Sequence[str]) -> dict[str, Any]:
+    """Return the fields of a shop's present state, given its rows' ``columns`` and ``machine`` indices."""
+    first = np.unique(machine, return_index=True)[1]  # a row of each machine
+    state = {}
+    if "available" in columns and not np.isnan(columns["available"]).all():
+        state["available"] = np.nan_to_num(columns["available"][first], posinf=np.inf)
+    names = np.full(len(first), None)
+    if "machine_family" in columns:
+        names[:] = columns["machine_family"][first]
+    if "running" in columns and (running := columns["running"]).any():
+        state["running"] = running
+        if families:
+            names[machine[running]] = columns["family"][running]
+    if families and pd.notna(names).any():  # a family that no operation has saves no set-up
+        codes = {name: code for code, name in enumerate(families)}
+        state["machine_family"] = np.array([codes.get(name, NO_FAMILY) for name in names])
+    return state
 
 
 def _natural_key(name: str) -> tuple[str, str]:

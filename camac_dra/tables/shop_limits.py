@@ -72,17 +72,26 @@ def check_size(subject: str, shop: Shop, plain: bool) -> None:
 
 
 def check_times(subject: str, shop: Shop) -> None:
-    """Refuse a shop without work, or whose times or weighted tardiness overflow."""
-    if not np.minimum.reduceat(shop.time, shop.first_option).any():
+    """Refuse a shop without work, or whose times or weighted tardiness overflow.
+
+    Running operations count as work, even if they are about to end.
+    """
+    if shop.running is None and not np.minimum.reduceat(shop.time, shop.first_option).any():
         raise TraceError(f"{subject} has only times of 0. At least one time must be above 0")
     with np.errstate(over="ignore"):
-        total = sum(times.sum() for times in (shop.time, shop.setup, shop.release) if times is not None)
+        columns = (shop.time, shop.setup, shop.release, shop.available)
+        total = sum(times.sum() for times in columns if times is not None)
     if not np.isfinite(total) or shop.best_known == np.inf:
         raise TraceError(f"{subject} has times that are too large to add up. Use a larger unit of time")
-    if shop.release is not None and shop.release.max() / MAX_RELEASE > shop.time.mean():
+    if shop.release is not None and shop.release.max() / MAX_RELEASE > shop.time.mean() > 0.0:
         raise TraceError(
             f"{subject} has a release of {shop.release.max():g}, but the limit is {MAX_RELEASE:g} times its "
             "mean time. Count releases from the first one, in the unit of the times"
+        )
+    if shop.available is not None and shop.available.max() / MAX_RELEASE > shop.time.mean() > 0.0:
+        raise TraceError(
+            f"{subject} has a machine that is unavailable until {shop.available.max():g}, but the limit is "
+            f"{MAX_RELEASE:g} times its mean time. Count from time 0, in the unit of the times"
         )
     if shop.weight is not None and shop.weight.max() > MAX_WEIGHT:
         raise TraceError(

@@ -255,6 +255,10 @@ class Trace:
         """Return a column's name for an error message."""
         return column
 
+    def _line_name(self, line: int) -> str:
+        """Return a row's name for a message."""
+        return f"line {line}"
+
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
         """Parse a column's cells as numbers. A cell that is non-numeric or includes a unit becomes NaN."""
         choice = self._decimal_of(column)
@@ -285,7 +289,7 @@ class Trace:
             line = cells.index[rows[0]]
             cell = cells.iloc[rows[0]]
             problem = f"{self._label(column)} {rule}, got {shown(cell)}.{did_you_mean(cell, known)}"
-            raise TraceError(f"{self._path}, line {line}: {problem}")
+            raise TraceError(f"{self._path}, {self._line_name(line)}: {problem}")
 
     def _cells(self, column: str) -> Iterator[pd.Series]:
         """Yield a column's text in chunks, indexed by line number."""

@@ -16,13 +16,12 @@ from camac_dra.utils.errors import TraceError
 
 DAY = 86_400  # seconds
 _THURSDAY = 3  # the weekday of 1970-01-01
-_MAX_YEARS = 200  # before or after time 0
-_MAX_SECONDS = _MAX_YEARS * 365 * DAY
+_MAX_SECONDS = 400 * 365 * DAY  # before or after time 0
 
 
 @dataclass(frozen=True)
 class Calendar:
-    """Weekly shifts, which may overlap. A shift belongs to the day on which it starts."""
+    """Weekly shifts that do not overlap. A shift belongs to the day on which it starts."""
 
     shifts: tuple[tuple[int, int, int], ...]  # weekday from 0; start and end in seconds from its 00:00
     holidays: tuple[tuple[int, int], ...] = ()  # the first and last day without shifts, counted from 1970
@@ -38,9 +37,7 @@ class Calendar:
         day, shift = np.nonzero((days[:, None] + _THURSDAY) % 7 == shifts[:, 0])
         clock = DAY * days[day, None] + shifts[shift, 1:]  # (S, 2)
         starts, ends = instants(clock[clock[:, 0].argsort()].ravel(), zone).reshape(-1, 2).T
-        covered = np.maximum.accumulate(np.append(-np.inf, ends))[:-1]
-        starts = np.maximum(starts, covered)
-        return starts[starts < ends], ends[starts < ends]
+        return starts[starts < ends], ends[starts < ends]  # a clock change may skip a whole shift
 
 
 @dataclass(frozen=True)
@@ -92,7 +89,7 @@ class Timeline:
         """Return the instants (T,) at which so many ``seconds`` (T,) of work have passed since time 0."""
         extremes = np.array([seconds.min(initial=0.0), seconds.max(initial=0.0)])
         reach = extremes + np.array([-7 * DAY, 7 * DAY])
-        while np.abs(reach).max() <= 2 * _MAX_SECONDS:
+        while np.abs(reach).max() <= _MAX_SECONDS:
             if self.calendar is None:
                 return np.round(self.origin + seconds)
             first, last = self.origin + reach
@@ -107,8 +104,7 @@ class Timeline:
                 return starts[span] + worked - totals[span]
             reach[is_short] *= 2.0
         raise TraceError(
-            f"the times reach over {_MAX_YEARS} years from time 0, which is too far for dates. Check their "
-            "unit, and the working hours"
+            "the times reach centuries from time 0, too far for dates. Check their unit and the working hours"
         )
 
 

@@ -1,12 +1,13 @@
-"""Convert the due dates and release dates of an order table to times.
+"""Convert the dates of an order table to working time.
 
-Shapes: O rows, D distinct dates.
+Shapes: O rows, D distinct dates. See `utils.timeline` for instants and clock times.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from datetime import tzinfo
 
 import numpy as np
 import pandas as pd
@@ -14,11 +15,15 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells import timestamps
+from camac_dra.tables.cells.zones import offset_zone, parse_zone
 from camac_dra.tables.order_table.headings import unit_in
+from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.order_table.working_hours import parse_calendar
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular.decimals import NUMBER
+from camac_dra.utils.timeline import Timeline, clock_times, instants
 
 DATE_RULE = "must be a date such as 2024-03-01 or 2024-03-01T08:00"
 _CELL_RULE = "must be a date from 1900 to 2099, such as 2024-03-01 or 2024-03-01T08:00, or be empty"
@@ -33,20 +38,27 @@ _LIMIT_YEAR = "(?:0000|0001|1753|1899|1900|9999)"  # the ends of databases' and 
 _PLACEHOLDER = rf"{_LIMIT_YEAR}[-./]\d+[-./]|\d+[-./]\w+[-./]{_LIMIT_YEAR}\b|(?:00000000|99991231)$"
 
 
-def clear_placeholders(table: OrderTable) -> None:
+def clear_placeholders(table: OrderTable, role: str) -> None:
     """Empty the cells, such as 9999-12-31, that ERP systems write for a missing date."""
-    for role in (role for role in ("release", "due") if role in table):
-        cells = table.cells[role]
-        if (is_placeholder := cells.str.match(_PLACEHOLDER)).any():
-            table.warn(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
-            table.replace_cells(table.cells.assign(**{role: cells.mask(is_placeholder, "")}))
-        if (table.cells[role] == "").all():
-            table.ignore(role, "it has no dates")
+    cells = table.cells[role]
+    is_placeholder = cells.str.match(_PLACEHOLDER)
+    if role == "unavailable_until":
+        rule = "must say when the machine is back (if it never is, remove it from the routes)"
+        table.refuse(is_placeholder & cells.str.contains("9999"), role, rule)
+    if is_placeholder.any():
+        table.warn(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
+        table.replace_cells(table.cells.assign(**{role: cells.mask(is_placeholder, "")}))
+    if (table.cells[role] == "").all():
+        table.ignore(role, "it has no dates")
 
 
-def refuse_serial_dates(table: OrderTable, roles: Sequence[str]) -> None:
-    """Raise `TraceError` if the numeric columns ``roles`` could be dates that lost their format."""
-    columns = {role: table.numbers_or_nan(role) for role in roles if not unit_in(table.headings[role])}
+def refuse_serial_dates(tables: Mapping[str, OrderTable]) -> None:
+    """Raise `TraceError` if the numeric columns, by role, could be dates that lost their format."""
+    columns = {
+        role: table.numbers_or_nan(role)
+        for role, table in tables.items()
+        if not unit_in(table.headings[role])
+    }
     values = pd.Series(np.concatenate([[], *columns.values()]))
     values = values[values > 0.0]
     if values.between(*_SERIAL_DATES).all():
@@ -57,7 +69,7 @@ def refuse_serial_dates(table: OrderTable, roles: Sequence[str]) -> None:
         return
     for role, numbers in columns.items():
         remedy = f"format the cells as dates, or state a unit in the heading, as in '{role} (min)'"
-        table.refuse(numbers > 0.0, role, f"could be a time or {meaning} ({remedy})")
+        tables[role].refuse(numbers > 0.0, role, f"could be a time or {meaning} ({remedy})")
 
 
 def has_dates(table: OrderTable, role: str) -> bool:
@@ -74,47 +86,97 @@ def is_iso_date(text: str) -> bool:
     return bool(re.match(r"\d{4}-\d\d-\d\d", text) and _parse([text], day_first=False).notna().all())
 
 
-def read_dates(table: OrderTable, roles: Sequence[str]) -> dict[str, np.ndarray]:
-    """Return the columns ``roles`` (O,) in seconds from time 0, with NaN for empty cells.
+def read_dates(
+    table: OrderTable, tables: Mapping[str, OrderTable], unit: float
+) -> tuple[dict[str, np.ndarray], Timeline]:
+    """Return the times (O,) of each role of ``tables``, with NaN for empty cells, and the timeline.
 
     Raises:
         TraceError: a date is invalid or ambiguous, or time 0 is unknown.
     """
-    now = table.options.now
-    if now is None and "release" not in roles:
+    options = table.options
+    now = options.now
+    if now is None and "release" not in tables:
         raise TraceError(
-            f"{table.path}: {shown(table.headings['due'])} has dates, but no release date says when the "
-            "schedule starts. Pass that date, as in --now 2024-03-01T08:00"
+            f"{table.path}: {shown(table.headings[next(iter(tables))])} has dates, but no release date says "
+            "when the schedule starts. Pass that date, as in --now 2024-03-01T08:00"
         )
-    texts = {role: _date_texts(table, role) for role in roles}
-    seconds = _seconds_by_text(table, texts)
-    dates = {role: column.map(seconds).to_numpy(float) for role, column in texts.items()}
-    _refuse_old_dates(table, dates, np.nanmedian(dates["release"]) if now is None else seconds[now])
-    start = np.nanmin(dates["release"]) if now is None else seconds[now]
-    table.warn(
-        f"Time 0 is {pd.Timestamp(start, unit='s'):%Y-%m-%d %H:%M} "
-        f"({'the earliest release' if now is None else '--now'}), and machines work around the clock."
-    )
+    texts = {role: _date_texts(tables[role], role) for role in tables}
+    parsed, zone = _with_instants(table, _seconds_by_text(table, tables, texts))
+    cells = {role: parsed.reindex(column) for role, column in texts.items()}
+    clock = {role: column["clock"].to_numpy() for role, column in cells.items()}
+    dates = {role: column["instant"].to_numpy() for role, column in cells.items()}
+    _refuse_old_dates(table, clock, np.nanmedian(clock["release"]) if now is None else parsed["clock"][now])
+    start = np.nanmin(dates["release"]) if now is None else parsed["instant"][now]
+    timeline = Timeline(float(start), float(unit), zone, parse_calendar(options.hours, options.holidays))
+    table.warn(_describe_timeline(timeline, options))
     if "due" in dates:
-        first, last = (pd.Timestamp(extreme(dates["due"]), unit="s") for extreme in (np.nanmin, np.nanmax))
-        table.warn(f"The due dates range from {first:%Y-%m-%d} to {last:%Y-%m-%d}.")
-        is_day = ((texts["due"] != "") & ~texts["due"].str.contains(_TIME_OF_DAY)).to_numpy()
-        if is_day.any():
-            table.warn("A due date without a time of day means the end of that day.")
-        elif not np.nansum(dates["due"] % timestamps.DAY):
-            table.warn("All due dates are at 00:00, the start of their day. For its end, leave out the time.")
-        dates["due"] = dates["due"] + timestamps.DAY * is_day
+        is_day = _is_day(texts["due"])
+        _note_due_dates(table, clock["due"], is_day)
+        dates["due"] = np.where(is_day, parsed["day_end"].reindex(texts["due"]), dates["due"])
     if "release" in dates and (dates["release"] < start).any():
         table.warn("Orders that were released before time 0 may start at once.")
-    return {role: column - start for role, column in dates.items()}
+    if "unavailable_until" in dates and _is_day(texts["unavailable_until"]).any():
+        table.warn("A machine that is unavailable until a day is back at the start of that day.")
+    return {role: timeline.times_at(column) for role, column in dates.items()}, timeline
 
 
-def _refuse_old_dates(table: OrderTable, dates: dict[str, np.ndarray], present: float) -> None:
+def _with_instants(table: OrderTable, seconds: pd.Series) -> tuple[pd.DataFrame, tzinfo | None]:
+    """Convert `_parse`'s result to ``clock``, ``instant`` and ``day_end`` (D,). Also return the zone."""
+    offsets = pd.Series(timestamps.utc_offsets(pa.array(seconds.index)), seconds.index)
+    stated = offsets.dropna()
+    of_cells = zone = parse_zone(table.options.time_zone) if table.options.time_zone else None
+    if zone is None and len(stated):
+        table.warn(f"Dates without a time zone, time 0 included, are in that of {shown(stated.index[0])}.")
+        of_cells = offset_zone(stated.iloc[0])
+        zone = offset_zone(stated.get(table.options.now, stated.iloc[0]))
+    clock = seconds.to_numpy()
+    moments = instants(clock, of_cells)
+    if len(stated):
+        moments = np.where(offsets.isna(), moments, clock - stated.iloc[0])
+    columns = {
+        "clock": np.where(offsets.isna(), clock, clock_times(moments, of_cells)),
+        "instant": moments,
+        "day_end": instants(clock + timestamps.DAY, of_cells),
+    }
+    return pd.DataFrame(columns, seconds.index), zone
+
+
+def _describe_timeline(timeline: Timeline, options: ReadOptions) -> str:
+    start = pd.Timestamp(clock_times(np.array([timeline.origin]), timeline.zone)[0], unit="s")
+    zone = f" in {options.time_zone}" if options.time_zone else ""
+    origin = "the earliest release" if options.now is None else "--now"
+    hours = options.hours or "around the clock"
+    holidays = f", except on {options.holidays}" if options.holidays else ""
+    if timeline.calendar is None:
+        remark = " For shifts, pass --hours."
+    elif timeline.zone is not None and options.time_zone is None:
+        remark = f" These times are in {timeline.zone} all year. For local time, pass --time_zone."
+    else:
+        remark = " All times count working hours only."
+    return f"Time 0 is {start:%Y-%m-%d %H:%M}{zone} ({origin}), and machines work {hours}{holidays}.{remark}"
+
+
+def _is_day(texts: pd.Series) -> np.ndarray:
+    """Return a mask (O,) of the dates without a time of day."""
+    return ((texts != "") & ~texts.str.contains(_TIME_OF_DAY)).to_numpy()
+
+
+def _note_due_dates(table: OrderTable, clock: np.ndarray, is_day: np.ndarray) -> None:
+    first, last = (pd.Timestamp(extreme(clock), unit="s") for extreme in (np.nanmin, np.nanmax))
+    table.warn(f"The due dates range from {first:%Y-%m-%d} to {last:%Y-%m-%d}.")
+    if is_day.any():
+        table.warn("A due date without a time of day means the end of that day.")
+    elif not np.nansum(clock % timestamps.DAY):
+        table.warn("All due dates are at 00:00, the start of their day. For its end, leave out the time.")
+
+
+def _refuse_old_dates(table: OrderTable, clock: dict[str, np.ndarray], present: float) -> None:
     """Refuse the likes of 1970-01-01 and 12/31/99, which would make an order decades late."""
     year = pd.Timestamp(present, unit="s").year
     rule = f"must be at most {_MAX_AGE} years before {year} (for no date, leave the cell empty)"
-    for role, column in dates.items():
-        table.refuse(column < pd.Timestamp(year - _MAX_AGE, 1, 1).timestamp(), role, rule)
+    for role in (role for role in ("release", "due") if role in clock):
+        table.refuse(clock[role] < pd.Timestamp(year - _MAX_AGE, 1, 1).timestamp(), role, rule)
 
 
 def _normalised(cells: pd.Series) -> pa.Array:
@@ -132,27 +194,26 @@ def _date_texts(table: OrderTable, role: str) -> pd.Series:
     return cells
 
 
-def _seconds_by_text(table: OrderTable, texts: dict[str, pd.Series]) -> pd.Series:
+def _seconds_by_text(
+    table: OrderTable, tables: Mapping[str, OrderTable], texts: dict[str, pd.Series]
+) -> pd.Series:
     """Parse all dates (D,) and ``now``, with day and month in the only sequence that fits all of them."""
-    cells = [*pd.concat(texts.values()).unique(), table.options.now]
+    cells = [*(text for column in texts.values() for text in column.unique().tolist()), table.options.now]
     distinct = list(dict.fromkeys(filter(None, cells)))
     readings = [_parse(distinct, day_first=day_first) for day_first in (True, False)]
     best, other = sorted(readings, key=lambda seconds: seconds.isna().sum())
     differing = best.index[best != other]
     for role, column in texts.items():
-        table.refuse(column.isin(best.index[best.isna() & other.isna()]), role, _CELL_RULE)
+        tables[role].refuse(column.isin(best.index[best.isna() & other.isna()]), role, _CELL_RULE)
         rule = "must have day and month in the same sequence as the other dates"
-        table.refuse(column.isin(best.index[best.isna()]), role, rule)
+        tables[role].refuse(column.isin(best.index[best.isna()]), role, rule)
         if other.notna().all():
             is_dotted = column.str.contains(r"\d\.\d\d?\.\d")  # such dates start with the day everywhere
             rule = "could start with the day or the month (write the dates as in 2024-03-01)"
-            table.refuse(column.isin(differing) & ~is_dotted, role, rule)
+            tables[role].refuse(column.isin(differing) & ~is_dotted, role, rule)
     if len(differing):
         day = pd.Timestamp(best[differing[0]], unit="s")
         table.warn(f"The date {shown(differing[0])} is read as {day.day} {day.month_name()} {day.year}.")
-    if (has_offset := np.isfinite(timestamps.utc_offsets(pa.array(distinct)))).any():
-        example = shown(distinct[has_offset.argmax()])
-        table.warn(f"Dates without a time zone, time 0 included, are in that of {example}.")
     return best
 
 

@@ -8,9 +8,10 @@ Shapes: O rows. Units are given by their length in seconds, and are NaN if unkno
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
 
 import numpy as np
+import pandas as pd
 import pyarrow as pa
 
 from camac_dra.tables.cells.timestamps import SPELT_LENGTH, parse_durations
@@ -24,21 +25,22 @@ PASS_TIME_UNIT = "pass --time_unit s, min, h or d"
 _NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_400: "days", 604_800: "weeks"}
 _SHORT_CLOCK = r"\d+:\d\d"
 _CLOCK = r"(?:\d+(?:-| days?,? ))?\d+:\d\d(?::[0-5]\d(?:[.,]\d+)?)?"  # neither 1:30 PM nor 8:00-9:30
+_SPELT_DAYS = r"(?i)-?[\d.,]+ ?d[^:]*"
+_DAYS_RULE = "must be in s, min or h beside --hours, because a day may mean 24 hours or one working day"
 
 
-def read_durations(
-    table: OrderTable, roles: Sequence[str], has_dates: bool
-) -> tuple[dict[str, np.ndarray], float]:
-    """Return the columns ``roles`` (O,), with NaN for empty cells, and their common unit.
+def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[dict[str, np.ndarray], float]:
+    """Return a column (O,) for each role of ``tables``, with NaN for empty cells, and their common unit.
 
     Raises:
         TraceError: a cell is not a duration, or a unit is needed but unknown.
     """
+    table = tables["time"]
     row_units = _row_units(table)
-    parsed = {role: _parse(table, role, row_units) for role in roles}
+    parsed = {role: _parse(tables[role], role, row_units) for role in tables}
     stated = [role for role, (_, units, _) in parsed.items() if np.isfinite(units).any()]
     given = seconds_in(table.options.time_unit or "")
-    if not stated and not has_dates:
+    if not stated and not has_dates and table.options.now is None:
         if given:
             raise TraceError(
                 f"--time_unit: would have no effect, because no dates or units are read from {table.path}. "
@@ -51,14 +53,23 @@ def read_durations(
     default = given if given and np.isnan(of_times) else of_times
     smallest = min(of_numbers[np.isfinite(of_numbers)], default=SECONDS["min"])
     unit = given or (default if np.isfinite(default) else smallest)
+    if table.options.hours is not None and given and given >= SECONDS["d"]:
+        raise TraceError(f"--time_unit: {_DAYS_RULE}")
     table.warn(f"All times are counted in {_NAMES[unit]}.")
     columns = {}
     for role, (values, units, is_number) in parsed.items():
         is_bare = np.isnan(units) & (np.abs(values) > 0.0)
         if np.isnan(default):
-            reason = "dates" if has_dates else f"units in {shown(table.headings[stated[0]])}"
-            table.refuse(is_bare, role, f"needs a unit, because the table has {reason} ({PASS_TIME_UNIT})")
+            if has_dates or stated:
+                reason = "dates" if has_dates else f"units in {shown(table.headings[stated[0]])}"
+                reason = f"the table has {reason}"
+            else:
+                reason = "--now dates the schedule"
+            tables[role].refuse(is_bare, role, f"needs a unit, because {reason} ({PASS_TIME_UNIT})")
         used = np.nan_to_num(units, nan=default if np.isfinite(default) else unit)
+        if table.options.hours is not None:
+            in_days = (used >= SECONDS["d"]) | tables[role].cells[role].str.fullmatch(_SPELT_DAYS)
+            tables[role].refuse(in_days & (np.abs(values) > 0.0), role, _DAYS_RULE)
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
             table.warn(f"The numbers in {shown(table.headings[role])} are read as {names}.")
@@ -72,7 +83,7 @@ def _row_units(table: OrderTable) -> np.ndarray:
     if "unit" not in table:
         return unknown
     cells = table.cells["unit"]
-    units = cells.map({cell: seconds_in(cell) or np.nan for cell in cells.unique()}).to_numpy(float)
+    units = _units_of(cells)
     wrong = np.isnan(units) & (cells != "")
     has_no_clear_unit = np.isnan(units[cells.str.lower() != "m"]).all()
     if wrong.any() and (table.options.plain or has_no_clear_unit):
@@ -90,6 +101,10 @@ def _row_units(table: OrderTable) -> np.ndarray:
     return units
 
 
+def _units_of(cells: pd.Series) -> np.ndarray:
+    return cells.map({cell: seconds_in(cell) or np.nan for cell in cells.unique()}).to_numpy(float)
+
+
 def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
     """Return a column's values (O,), their stated units (O,), and a mask (O,) of the plain numbers."""
     values = table.numbers_or_nan(role)
@@ -97,12 +112,16 @@ def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndar
     units = np.full(len(values), unit_in(table.headings[role]) or np.nan)
     if role in ("time", "setup"):
         units = np.where(np.isnan(units), row_units, units)
-    if not is_number.all():
+    elif role == "unavailable_until" and "unit" in table.cells:
+        of_machines = table.cells["unit"].where(table.cells["order"] == "", "")
+        units = np.where(np.isnan(units), _units_of(of_machines), units)
+    if not (is_number | (table.cells[role] == "")).all():
         values = np.where(is_number, values, _in_seconds(table, role, units))
         units = np.where(is_number | np.isnan(values), units, 1.0)
-    is_valid = np.isfinite(values) & ((values >= 0.0) | (role == "due"))
+    is_signed = role in ("due", "unavailable_until")
+    is_valid = np.isfinite(values) & ((values >= 0.0) | is_signed)
     is_omitted = (table.cells[role] == "") & (role != "time")
-    number = "a finite number" if role == "due" else "a finite number, zero or more,"
+    number = "a finite number" if is_signed else "a finite number, zero or more,"
     other = "a duration such as 1:30" if role in ("time", "setup") else "a date such as 2024-03-01"
     table.refuse(~(is_valid | is_omitted), role, f"must be {number} or {other}")
     return values, units, is_number
@@ -110,7 +129,8 @@ def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndar
 
 def _in_seconds(table: OrderTable, role: str, units: np.ndarray) -> np.ndarray:
     """Return the durations (O,) of cells such as 1:30 and "90 min", and NaN for the others."""
-    cells = table.cells[role]
+    signs = np.where(table.cells[role].str.startswith("-"), -1.0, 1.0)
+    cells = table.cells[role].str.removeprefix("-")
     seconds = np.full(len(cells), np.nan)
     is_short = cells.str.fullmatch(_SHORT_CLOCK).to_numpy()
     if (is_clock := cells.str.fullmatch(_CLOCK).to_numpy()).any():
@@ -124,4 +144,4 @@ def _in_seconds(table: OrderTable, role: str, units: np.ndarray) -> np.ndarray:
     spelt = cells.str.replace(r",(\d\d?\D)", r".\1", regex=True)  # 1,5 h
     if (is_spelt := (spelt.str.count(SPELT_LENGTH).gt(0) & (cells != "")).to_numpy()).any():
         seconds[is_spelt] = parse_durations(pa.array(spelt[is_spelt].tolist()), spelt=True)
-    return seconds
+    return signs * seconds

@@ -21,6 +21,8 @@ from camac_dra.utils.tabular.layout import plain_heading
 
 REQUIRED = ("order", "machine", "time")
 PLANNING = ("due", "release", "weight", "setup", "family", "quantity")  # a plain job shop has none of them
+MOMENTS = ("release", "due", "unavailable_until")  # dates, or times that count from time 0
+STATE = ("running", "unavailable_until")
 
 _ID = "(id|no|nr|num|number|nummer|code|index|idx)?"
 _ORDER = "(job|(work|production|prod|shop|manufacturing|job)?order|wo|(fertigungs)?auftrags?)"
@@ -63,11 +65,13 @@ _USUAL = {
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
+    "running": ["(is)?running|inprogress"],
+    "unavailable_until": ["(machine)?(unavailable|down)until"],
     "best_known": ["bestknown"],
     "optimal_start": ["optimalstart"],
 }
 ROLES = tuple(_USUAL)
-_TIMED = ("time", "setup", "release", "due")  # their headings may state a unit
+_TIMED = ("time", "setup", *MOMENTS)  # their headings may state a unit
 _OTHER_UNITS = {"m": SECONDS["min"], "d": SECONDS["d"], "w": SECONDS["w"], "weeks": SECONDS["w"]}
 _MAX_LISTED = 30  # headings in a message
 
@@ -95,7 +99,7 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
         ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
         if options.plain and role in PLANNING:
             matching.unsupported += ranks
-        elif ranks:
+        elif ranks and (options.limited or role not in STATE):
             _choose(place, headings, role, ranks, options.plain, matching)
     if missing := [role for role in REQUIRED if role not in matching.indices]:
         raise TraceError(

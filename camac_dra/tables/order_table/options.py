@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 
 USE_ORDER_BOOK = (
     "use `evaluate --checkpoint builtin:order_book --data FILE` or `--config own_shop --data FILE`"
 )
+DATE_OPTIONS = ("now", "hours", "holidays", "time_zone")
 
 
 @dataclass(frozen=True)
@@ -18,7 +20,11 @@ class ReadOptions:
     time_unit: str | None = None  # of the result, and of numbers whose unit the table leaves open
     now: str | None = None  # the date of time 0
     plain: bool = False  # whether to read only routes and times, and to refuse a choice of machines
-    limited: bool = True  # if false, there are no size limits, and an invalid best_known is ignored
+    limited: bool = True  # if false, there are no size limits, no state, and no error for a bad best_known
     hours: str | None = None  # the weekly working hours, such as "Mon-Fri 06:00-22:00"
     holidays: str | None = None  # such as "2024-12-25,2024-12-27..2024-12-31"
     time_zone: str | None = None  # of the working hours, and of dates without a UTC offset
+
+    def given(self, names: Iterable[str]) -> list[str]:
+        """Return those of the options ``names`` that are set."""
+        return [name for name in names if getattr(self, name) not in (None, ())]

@@ -5,33 +5,52 @@ Shapes: O rows, with one machine each.
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
-from camac_dra.tables.order_table.headings import columns_flag, is_per_piece, is_total, listed
+from camac_dra.tables.order_table.headings import MOMENTS, columns_flag, is_per_piece, is_total, listed
 from camac_dra.tables.order_table.lists import expand_lists
+from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK
+from camac_dra.tables.order_table.state import add_machine_state, add_running, describe_machines
 from camac_dra.tables.order_table.steps import read_steps
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
+from camac_dra.utils.timeline import Timeline
 
 _IF_EMPTY = {"release": 0.0, "due": np.inf, "weight": 1.0}
 
 
-def read_rows(table: OrderTable, default_instance: str) -> pd.DataFrame:
-    """Return a row for each operation and machine, in the table's sequence, and add to the table's notes.
+class Reading(NamedTuple):
+    """The values of a table.
 
-    The columns are ``instance``, ``rank`` (see `steps`), and those fields of `Shop` that the table has.
+    ``rows`` has a row for each operation and machine, in the table's sequence. Its columns are ``instance``,
+    ``rank`` (see `steps`), and those fields of `Shop` that the table has.
     """
-    clear_placeholders(table)
+
+    rows: pd.DataFrame
+    unit: float | None = None
+    timeline: Timeline | None = None
+
+
+def read_rows(table: OrderTable, default_instance: str) -> Reading:
+    """Convert the cells of a table, and add to its notes."""
+    for role in (role for role in ("release", "due") if role in table):
+        clear_placeholders(table, role)
     _ignore_needless_columns(table)
     source = expand_lists(table)
     rows = pd.DataFrame({role: table.names(role) for role in ("order", "machine")})
     rows["instance"] = table.names("instance") if "instance" in table else default_instance
     order = rows.groupby(["instance", "order"], sort=False).ngroup().to_numpy()
-    rows = rows.assign(**read_steps(table, order, source), **_read_times(table))
+    steps = read_steps(table, order, source)
+    machines = describe_machines(table, source)
+    times, unit, timeline = _read_times(table, machines)
+    unavailable_until = times.pop("unavailable_until", None)
+    rows = rows.assign(**steps, **times)
     rows["time"] *= _quantities(table, order)
     if "setup" in table:
         rows["setup"] = rows["setup"].fillna(0.0)
@@ -46,8 +65,10 @@ def read_rows(table: OrderTable, default_instance: str) -> pd.DataFrame:
         rows["optimal_start"] = table.numbers("optimal_start")
     if "best_known" in table:
         rows["best_known"] = _best_known(table, rows["instance"])
+    rows = add_machine_state(table, rows, machines, unavailable_until)
+    rows = add_running(table, rows, order, source)
     _note_unused_columns(table)
-    return rows
+    return Reading(rows, None if np.isnan(unit) else float(unit), timeline)
 
 
 def _ignore_needless_columns(table: OrderTable) -> None:
@@ -63,25 +84,35 @@ def _ignore_needless_columns(table: OrderTable) -> None:
             table.ignore(role, reason)
 
 
-def _read_times(table: OrderTable) -> dict[str, np.ndarray]:
-    """Return the durations, releases and due dates (O,) in one unit, with NaN for empty cells."""
-    moments = [role for role in ("release", "due") if role in table]
-    dated = [role for role in moments if has_dates(table, role)]
-    counted = [role for role in moments if role not in dated]
-    refuse_serial_dates(table, counted)
-    if table.options.now is not None and not dated:
+def _read_times(
+    table: OrderTable, machines: OrderTable
+) -> tuple[dict[str, np.ndarray], float, Timeline | None]:
+    """Return the durations and `MOMENTS` with NaN for empty cells, their unit or NaN, and the timeline."""
+    if "unavailable_until" in table:
+        clear_placeholders(machines, "unavailable_until")
+    moments = {role: machines if role == "unavailable_until" else table for role in MOMENTS if role in table}
+    dated = {role: source for role, source in moments.items() if has_dates(source, role)}
+    counted = {role: source for role, source in moments.items() if role not in dated}
+    refuse_serial_dates(counted)
+    if dated and table.options.plain:
+        rule = f"must be a number in this scenario (for dates, {USE_ORDER_BOOK})"
+        machines.refuse(machines.cells["unavailable_until"] != "", "unavailable_until", rule)
+    has_timeline = bool(dated) or table.options.now is not None
+    if not has_timeline and (needless := table.options.given(DATE_OPTIONS)):
         raise TraceError(
-            f"--now: would have no effect, because no dates are read from {table.path}. Remove it"
+            f"--{needless[0]}: would have no effect, because no dates are read from {table.path}. Remove it, "
+            "or give the date of time 0, as in --now 2024-03-01T08:00"
         )
-    lengths = [role for role in ("time", "setup") if role in table]
-    columns, unit = read_durations(table, lengths + counted, bool(dated))
+    lengths = {role: table for role in ("time", "setup") if role in table}
+    columns, unit = read_durations(lengths | counted, bool(dated))
     if counted:
         names = " and ".join(shown(table.headings[role]) for role in counted)
         in_unit = f", in the unit of {shown(table.headings['time'])}" if np.isnan(unit) else ""
         table.warn(f"The values of {names} count from time 0{in_unit}.")
-    if dated:
-        columns |= {role: seconds / unit for role, seconds in read_dates(table, dated).items()}
-    return columns
+    if not has_timeline:
+        return columns, unit, None
+    dates, timeline = read_dates(table, dated, unit)
+    return columns | dates, unit, timeline
 
 
 def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
@@ -113,11 +144,7 @@ def _describe_setups(rows: pd.DataFrame) -> str:
 
 def _order_values(table: OrderTable, role: str, stated: pd.Series, order: np.ndarray) -> pd.Series:
     """Return the release, due date or weight (O,) of each row's order. One row suffices to state it."""
-    values = stated.groupby(order).transform("first")
-    if (differs := stated.notna() & (stated != values)).any():
-        first = stated.notna() & (order == order[differs.argmax()])
-        earlier = f"line {table.line(first)} has {table.example(role, first)}"
-        table.refuse(differs, role, f"must be the same throughout an order, or empty ({earlier})")
+    values = table.common_values(role, stated, order, "throughout an order")
     if values.isna().any():
         effect = "are never late" if role == "due" else f"get {_IF_EMPTY[role]:g}"
         table.warn(f"orders without a value in {shown(table.headings[role])} {effect}.", values.isna())

@@ -90,7 +90,7 @@ def _plain_ranks(table: OrderTable, order: np.ndarray, source: np.ndarray) -> np
         return source
     for rule, wrong in _numbering_faults(table, order, rank).items():
         if wrong.any():
-            table.ignore("step", f"steps {rule} (line {table.line(wrong)}), {fallback}")
+            table.ignore("step", f"steps {rule} ({table.line(wrong)}), {fallback}")
             return source
     rule = f"must not repeat within an order (for alternative machines, {USE_ORDER_BOOK}; {_OMIT})"
     table.refuse(_repeats(order, rank), "step", rule)

@@ -5,14 +5,16 @@ Shapes: J rows.
 
 from __future__ import annotations
 
+import copy
 import re
 from collections.abc import Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import numpy as np
 import pandas as pd
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from camac_dra.tables.columns import MISSING_TEXTS
 from camac_dra.tables.order_table import headings
@@ -26,13 +28,16 @@ from camac_dra.utils.tabular.layout import plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
+_OF_MACHINES = ("instance", "machine", "family", "unavailable_until", "unit", "running", "best_known")
+_NO_END = ("?", "unavailable", "not available")  # in unavailable_until, these do not mean "available"
 
 
 class OrderTable(Trace):
     """A `Trace` in memory whose columns are named by their roles, and which collects its warnings.
 
     Attributes:
-        cells: the text of each role, indexed by line number.
+        cells: the text of each role in the rows of operations, indexed by line number.
+        machine_cells: the same for the rows without an order, which describe their machine.
         headings: the heading of each role in use.
         notes: sentences for the user on how the table is read.
     """
@@ -43,18 +48,11 @@ class OrderTable(Trace):
         self.options = options
         self.notes: list[str] = []
         super().__init__(path, headings.REQUIRED, file=file)
-        indices = self._matching.indices
         self.separator = self._header.separator
-        self.headings = {
-            role: self._header.names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
-        }
+        self._names = self._header.names
+        indices = self._matching.indices
         columns = pd.concat(self._read_chunks(sorted(set(indices.values()))))
-        cells = pd.DataFrame({role: columns[index] for role, index in indices.items()})
-        for role in (role for role in indices if role not in ("instance", *headings.REQUIRED)):
-            cells[role] = cells[role].mask(cells[role].str.lower().isin(MISSING_TEXTS), "")
-            if (cells[role] == "").all():
-                self.ignore(role, "it is empty")
-        self.replace_cells(cells)
+        self._use_cells(pd.DataFrame({role: columns[index] for role, index in indices.items()}))
 
     def __contains__(self, role: str) -> bool:
         """Return whether a column is in use for ``role``."""
@@ -67,17 +65,26 @@ class OrderTable(Trace):
         self._part = cells.set_axis(range(len(self.columns)), axis=1)
         self._size = len(cells)
 
+    def with_cells(self, cells: pd.DataFrame) -> Self:
+        """Return a table of other cells, which shares the headings and the notes of this one."""
+        table = copy.copy(self)
+        table.replace_cells(cells)
+        return table
+
     def warn(self, message: str, rows: Any = None) -> None:
         """Add a note, with the first line that is marked in ``rows`` (J,), if given."""
-        self.notes.append(message if rows is None else f"Line {self.line(rows)}: {message}")
+        if rows is not None:
+            line = self.line(rows)
+            message = f"{line[0].upper()}{line[1:]}: {message}"
+        self.notes.append(message)
 
     def ignore(self, role: str, reason: str) -> None:
         """Stop using a column, and note the reason."""
         self.warn(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
 
-    def line(self, rows: Any) -> int:
-        """Return the number of the first line that is marked in ``rows`` (J,)."""
-        return int(self.cells.index[int(np.argmax(rows))])
+    def line(self, rows: Any) -> str:
+        """Name the first line that is marked in ``rows`` (J,), as in "line 7"."""
+        return self._line_name(int(self.cells.index[int(np.argmax(rows))]))
 
     def example(self, role: str, rows: Any) -> str:
         """Format the first cell that is marked in ``rows`` (J,) for a message."""
@@ -102,6 +109,15 @@ class OrderTable(Trace):
         """Return a column (J,) of numbers, with NaN for all other cells."""
         return self._as_numbers(self.cells[role], role)
 
+    def common_values(self, role: str, stated: pd.Series, group: np.ndarray, scope: str) -> pd.Series:
+        """Return the value (J,) that the rows of each ``group`` (J,) state, or NaN. They must agree."""
+        values = stated.groupby(group).transform("first")
+        if (differs := stated.notna() & (stated != values)).any():
+            first = stated.notna() & (group == group[differs.argmax()])
+            earlier = f"{self.line(first)} has {self.example(role, first)}"
+            self.refuse(differs, role, f"must be the same {scope}, or empty ({earlier})")
+        return values
+
     def describe_columns(self) -> str:
         """Return a sentence that says which heading has which role."""
         pairs = self.headings.items()
@@ -113,7 +129,28 @@ class OrderTable(Trace):
     def unused_headings(self) -> list[str]:
         """Return the headings of the columns that have no role."""
         known = {*self._matching.indices.values(), *self._matching.unsupported}
-        return [name for index, name in enumerate(self._header.names) if name and index not in known]
+        return [name for index, name in enumerate(self._names) if name and index not in known]
+
+    def _use_cells(self, cells: pd.DataFrame) -> None:
+        """Set the headings, the rows of operations and those of machines, given the text of each role."""
+        indices = self._matching.indices
+        self.headings = {
+            role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
+        }
+        optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]
+        is_missing = {role: _is_missing(cells[role], role) for role in indices}
+        cells = cells.assign(**{role: cells[role].mask(is_missing[role], "") for role in optional})
+        of_operations = [is_missing[role] for role in indices if role not in _OF_MACHINES]
+        is_machine = (
+            np.all(of_operations, axis=0) & (cells["machine"] != "").to_numpy() & self.options.limited
+        )
+        if is_machine.all():
+            raise TraceError(f"{self.path}: has no operations, which are rows with an order and a time")
+        self.machine_cells = cells[is_machine].assign(order="")
+        self.replace_cells(cells[~is_machine])
+        for role in optional:
+            if is_missing[role][~is_machine | (role in headings.STATE)].all():
+                self.ignore(role, "it is empty")
 
     def _header_in(self, head: str, required: Sequence[str]) -> Header | None:
         return find_header_with(head, required, partial(headings.role_of, options=self.options))
@@ -134,3 +171,8 @@ class OrderTable(Trace):
     def _label(self, column: str) -> str:
         heading = self.headings[column]
         return column if folded(heading) == column else f"{column} ({shown(heading)})"
+
+
+def _is_missing(cells: pd.Series, role: str) -> np.ndarray:
+    marks = [mark for mark in MISSING_TEXTS if role != "unavailable_until" or mark not in _NO_END]
+    return pc.is_in(pc.utf8_lower(pa.array(cells)), pa.array(marks)).to_numpy(zero_copy_only=False)

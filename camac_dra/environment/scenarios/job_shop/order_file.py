@@ -10,21 +10,26 @@ from typing import Annotated, Any, ClassVar, Self
 import numpy as np
 from pydantic import BeforeValidator, Field
 
-from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
-from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, seconds_in
-from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
+from camac_dra.tables.order_table.option_rules import invalid_options
+from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import read_orders, select_shops
 from camac_dra.utils.config.validation import checked
-from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop, tardiness
 
-_READING_OPTIONS = ("columns", "sheet", "time_unit", "now")
+_READING_OPTIONS = ("columns", "sheet", "time_unit", *DATE_OPTIONS)
 
 
 def _date_to_text(value: Any) -> Any:
     return value.isoformat() if isinstance(value, date) else value
+
+
+def _dates_to_text(value: Any) -> Any:
+    """Accept YAML's dates, and a list of them."""
+    if isinstance(value, list):
+        return ",".join(str(_date_to_text(entry)) for entry in value) or None
+    return _date_to_text(value)
 
 
 class OrderFile(Section):
@@ -52,6 +57,15 @@ class OrderFile(Section):
     now: Annotated[Text, BeforeValidator(_date_to_text)] | None = Field(
         None, description="Set the date of time 0. If null, it is the earliest release date."
     )
+    hours: Text | None = Field(
+        None, description="Set the working hours, as in Mon-Fri 06:00-22:00. If null, machines always work."
+    )
+    holidays: Annotated[Text | None, BeforeValidator(_dates_to_text)] = Field(
+        None, description="List the days without shifts, as in 2024-05-01,2024-12-24..2024-12-31."
+    )
+    time_zone: Text | None = Field(
+        None, description="Set the zone of the working hours and of local dates, as in Europe/Berlin."
+    )
 
     @classmethod
     def for_data(cls, problem: EnvironmentConfig, path: str) -> Self:
@@ -70,20 +84,8 @@ class OrderFile(Section):
         yield from self.invalid_reading_options()
 
     def invalid_reading_options(self) -> Iterator[tuple[str, str]]:
-        """Report ``columns``, ``time_unit`` and ``now`` if they are malformed or have no effect here."""
-        for role, heading in (self.columns or {}).items():
-            if role not in ROLES:
-                yield "columns", f"can name {', '.join(ROLES)}, got {role!r}.{did_you_mean(role, ROLES)}"
-            elif role in REQUIRED and not heading:
-                yield "columns", f"{role} is required, so it needs a heading, as in {role}=HEADING"
-            elif role in PLANNING and heading and self.plain:
-                yield "columns", f"{role} would have no effect in this scenario. Instead, {USE_ORDER_BOOK}"
-        if self.time_unit and not seconds_in(self.time_unit):
-            yield "time_unit", f"must be s, min, h or d, got {self.time_unit!r}"
-        if self.now and self.plain:
-            yield "now", f"would have no effect in this scenario. For dates, {USE_ORDER_BOOK}"
-        elif self.now and not is_iso_date(self.now):
-            yield "now", f"{DATE_RULE}, got {self.now!r}"
+        """Report the options for reading the file that are malformed or have no effect here."""
+        return invalid_options(self._options())
 
     def read(self) -> tuple[Shop, ...]:
         """Return the selected shops, or none without a file. An unchanged file is parsed only once.
@@ -111,7 +113,13 @@ class OrderFile(Section):
 
     def _options(self) -> ReadOptions:
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
-        return ReadOptions(columns, self.sheet, self.time_unit, self.now, self.plain)
+        return ReadOptions(
+            columns,
+            sheet=self.sheet,
+            time_unit=self.time_unit,
+            plain=self.plain,
+            **{name: getattr(self, name) for name in DATE_OPTIONS},
+        )
 
 
 def _printable(text: str) -> str:

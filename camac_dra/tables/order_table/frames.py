@@ -1,0 +1,88 @@
+"""Read a data frame as an order table, by writing its values as the cells of a file."""
+
+from __future__ import annotations
+
+from collections.abc import Set
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables import shop_limits
+from camac_dra.tables.cells.zones import parse_zone
+from camac_dra.tables.order_table import headings
+from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.schema.base import shown
+from camac_dra.utils.tabular import decimals
+
+_LARGEST_INTEGER = 1e18  # larger floats keep their exponent
+
+
+class FrameTable(OrderTable):
+    """An `OrderTable` of a data frame, which is left unchanged. A named index counts as a column."""
+
+    def __init__(self, name: str, frame: pd.DataFrame, options: ReadOptions) -> None:
+        """Convert the columns that have a role. A column's time zone is the default of ``time_zone``."""
+        if options.limited:
+            shop_limits.check_rows(name, len(frame))
+        self.path = self._path = name
+        self.options = options
+        self.separator = ","
+        self._index = frame.index
+        levels = [level for level in frame.index.names if level is not None and level not in frame.columns]
+        frame = frame.reset_index(levels) if levels else frame
+        self._names = [str(heading).strip() for heading in frame.columns]
+        self._matching = headings.match_columns(name, self._names, options)
+        self.notes = list(self._matching.notes)
+        columns = {role: frame.iloc[:, index] for role, index in self._matching.indices.items()}
+        self._numeric = {role for role, column in columns.items() if column.dtype.kind in "iuf"}
+        self._decimal_rule = decimals.DecimalRule(self.separator, ())
+        cells = pd.DataFrame({role: _texts(column) for role, column in columns.items()})
+        cells = cells[(cells != "").any(axis=1)]
+        if cells.empty:
+            raise TraceError(f"{name}: has no rows")
+        self._use_cells(cells)
+        dated = (columns[role].dtype for role in headings.MOMENTS if role in self)
+        zones = (str(kind.tz) for kind in dated if isinstance(kind, pd.DatetimeTZDtype))
+        if options.time_zone is None and not options.plain:
+            self.options = replace(options, time_zone=next(filter(parse_zone, zones), None))
+
+    def _line_name(self, line: int) -> str:
+        if not self._index.is_unique:
+            return f"row at position {line}"
+        return f"row at index {shown(self._index[line : line + 1].tolist()[0])}"
+
+    def _decimal_of(self, column: str) -> decimals.Choice:
+        return decimals.Choice() if column in self._numeric else super()._decimal_of(column)
+
+
+def _texts(column: pd.Series) -> pd.Series:
+    """Return a column's cells, indexed by position. As pandas prints them, midnights alone are days."""
+    if isinstance(column.dtype, pd.StringDtype):
+        return pd.Series(column.fillna("").str.strip().array, dtype=str)
+    if column.dtype == object:
+        return pd.Series([_text(value) for value in column], dtype=str)
+    codes, values = pd.factorize(column)
+    if isinstance(values, pd.DatetimeIndex) and values.tz is None and values.is_normalized:
+        values = pd.Index(values.date)
+    texts = [*map(_text, values.array), ""]  # the code of a missing value is -1
+    return pd.Series(np.array(texts, object)[codes], dtype=str)
+
+
+def _text(value: Any) -> str:
+    if isinstance(value, str):
+        return value.strip()
+    if pd.api.types.is_list_like(value):
+        entries = [_text(entry) for entry in value]
+        return "|".join(sorted(entries) if isinstance(value, Set) else entries)
+    if pd.isna(value):
+        return ""
+    if isinstance(value, float | np.floating) and value.is_integer() and abs(float(value)) < _LARGEST_INTEGER:
+        return str(int(value))  # a missing value turns a column of integers into floats
+    if isinstance(value, timedelta | np.timedelta64):
+        return f"{pd.Timedelta(value).total_seconds():.6f}".rstrip("0").removesuffix(".") + " s"
+    return str(value)

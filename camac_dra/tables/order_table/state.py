@@ -1,0 +1,135 @@
+"""Read a shop's present state: the running operations, and each machine's availability and family.
+
+Shapes: O rows of operations, with one machine each; K rows that describe a machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.order_table.headings import columns_flag
+from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.utils.errors import did_you_mean
+from camac_dra.utils.schema.base import shown
+
+_YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
+_NO = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
+_KEYS = ["instance", "machine"]
+
+
+def describe_machines(table: OrderTable, source: np.ndarray) -> OrderTable:
+    """Return the table of the rows (K,) without an order, and of the operations with ``unavailable_until``.
+
+    ``source`` (O,) is each operation's row before lists were expanded.
+    """
+    cells = table.machine_cells
+    if "unavailable_until" in table:
+        is_stated = (table.cells["unavailable_until"] != "").to_numpy()
+        rule = "must be a single machine in a row with unavailable_until (give each a row without an order)"
+        table.refuse(is_stated & _is_listed(source), "machine", rule)
+        cells = pd.concat([cells, table.cells[is_stated]]).sort_index()
+    machines = table.with_cells(cells)
+    if "running" in table:
+        rule = "must be empty in a row without an order (mark the row of the operation)"
+        machines.refuse(_marks(machines) & (cells["order"] == ""), "running", rule)
+    return machines
+
+
+def add_machine_state(
+    table: OrderTable, rows: pd.DataFrame, machines: OrderTable, until: np.ndarray | None
+) -> pd.DataFrame:
+    """Return the operations' ``rows`` with ``available`` and ``machine_family``, or NaN where not stated.
+
+    ``until`` (K,) holds the times in ``unavailable_until``, if the table has that column.
+    """
+    if machines.cells.empty:
+        return rows
+    stated = pd.DataFrame({"machine": machines.names("machine")})
+    stated["instance"] = machines.names("instance") if "instance" in table else rows["instance"].iloc[0]
+    _note_unused_machines(machines, stated, rows)
+    machine = stated.groupby(_KEYS, sort=False).ngroup().to_numpy()
+    if until is not None:
+        times = pd.Series(np.maximum(until, 0.0))
+        stated["available"] = machines.common_values("unavailable_until", times, machine, "for a machine")
+    if "family" in rows:
+        names = machines.cells["family"].reset_index(drop=True)
+        names = names.mask((names == "") | (machines.cells["order"] != "").to_numpy())
+        stated["machine_family"] = machines.common_values("family", names, machine, "for a machine")
+        _note_misspelt_family(machines, names, set(rows["family"]))
+    return rows.merge(stated.drop_duplicates(_KEYS), how="left", on=_KEYS)
+
+
+def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source: np.ndarray) -> pd.DataFrame:
+    """Return the ``rows`` with ``running``, and without the alternatives to the operations that run.
+
+    Raises:
+        TraceError: a mark is unknown, or the marks break a guarantee of `Shop`.
+    """
+    if "running" not in table or not (running := _marks(table)).any():
+        return rows
+    table.refuse(running & _is_listed(source), "machine", "must be a single machine in a running row")
+    _refuse_second(table, running, order, "an order")
+    _refuse_second(table, running, rows.groupby(_KEYS, sort=False).ngroup().to_numpy(), "a machine")
+    is_first = (rows["rank"] == rows["rank"].groupby(order).transform("min")).to_numpy()
+    rule = "must mark the first remaining step of its order (remove the rows of finished steps)"
+    table.refuse(running & ~is_first, "running", rule)
+    if "release" in rows:
+        rule = "must not mark an order that is released after time 0 (correct its release, or set --now)"
+        table.refuse(running & (rows["release"] > 0.0), "running", rule)
+    left = "time per piece, times the pieces that are left" if "quantity" in table else "time that is left"
+    table.warn(f"Running operations: {running.sum():,}. Each stays on its machine, for the {left}.")
+    rows = rows.assign(running=running)
+    if "setup" in rows:
+        rows["setup"] = rows["setup"].mask(running, 0.0)
+    return rows[running | ~(is_first & np.isin(order, order[running]))]
+
+
+def _marks(table: OrderTable) -> np.ndarray:
+    """Return whether each row is marked as running."""
+    cells = table.cells["running"].str.lower()
+    running = cells.str.fullmatch(_YES).to_numpy(bool)
+    rule = f"must be yes, no or empty (to leave the column out, pass {columns_flag('running')})"
+    table.refuse(~running & ~cells.str.fullmatch(_NO).to_numpy(bool), "running", rule)
+    return running
+
+
+def _is_listed(source: np.ndarray) -> np.ndarray:
+    """Return a mask (O,) of the rows that come from a list of machines."""
+    return np.bincount(source)[source] > 1
+
+
+def _refuse_second(table: OrderTable, running: np.ndarray, group: np.ndarray, owner: str) -> None:
+    is_second = running & pd.Series(np.where(running, group, -1)).duplicated().to_numpy()
+    if is_second.any():
+        first = table.line(running & (group == group[is_second.argmax()]))
+        table.refuse(is_second, "running", f"must mark only one operation of {owner} ({first} is marked too)")
+
+
+def _note_unused_machines(machines: OrderTable, stated: pd.DataFrame, rows: pd.DataFrame) -> None:
+    used = pd.MultiIndex.from_frame(rows[_KEYS])
+    is_unused = ~pd.MultiIndex.from_frame(stated[_KEYS]).isin(used)
+    is_list = is_unused & stated["machine"].str.contains("[|;]")
+    machines.refuse(is_list, "machine", "must be a single machine in a row without an order")
+    if is_unused.any():
+        name, instance = stated.loc[is_unused, ["machine", "instance"]].iloc[0]
+        hint = _suggestion(name, set(rows["machine"][rows["instance"] == instance]))
+        others = f", as are {is_unused.sum() - 1:,} more like it" if is_unused.sum() > 1 else ""
+        machines.warn(f"no order uses {shown(name)}, so its row is ignored{others}.{hint}", is_unused)
+
+
+def _note_misspelt_family(machines: OrderTable, names: pd.Series, known: Collection[str]) -> None:
+    is_unknown = names.notna() & ~names.isin(known)
+    if is_unknown.any() and (hint := _suggestion(names[is_unknown].iloc[0], known)):
+        machines.warn(
+            f"no operation has the family {machines.example('family', is_unknown)}.{hint}", is_unknown
+        )
+
+
+def _suggestion(name: str, known: Collection[str]) -> str:
+    """Suggest a similar name, unless only its number differs."""
+    digits = [sign for sign in name if sign.isdigit() and sign != "0"]
+    alike = [other for other in known if [s for s in other if s.isdigit() and s != "0"] == digits]
+    return did_you_mean(name, sorted(alike))
