@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-import colorsys
-import os
-import re
-import unicodedata
-from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 
+from camac_dra.utils.reporting.page.labels import (
+    CHARACTER_WIDTH,
+    MAX_TOOLTIP,
+    distinct_labels,
+    order_colour,
+    shorten,
+    text_width,
+)
 from camac_dra.utils.reporting.page.rendering import choose_ticks, template_environment
 
 MAX_MACHINES = 50  # rows in a panel
@@ -23,12 +26,7 @@ _ROW_HEIGHT = 18
 _BAR_HEIGHT = 16
 _TITLE_HEIGHT = 34
 _AXIS_HEIGHT = 24
-_CHARACTER_WIDTH = 7  # of the monospace font in chart.css
-_MAX_LABEL = 16  # characters
 _MAX_TITLE = 24
-_MAX_TOOLTIP = 60
-_GOLDEN_ANGLE = 0.381966  # in turns; spreads any number of hues evenly
-_UNPRINTABLE = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff\ufffe\uffff]")  # includes all that XML forbids
 
 
 @dataclass(frozen=True)
@@ -73,7 +71,7 @@ class Gantt:
             x = (times[drawn] - origin) / span * _WIDTH
             bars = _layout_busy(row, x) if is_merged else self._layout_orders(self.order[drawn], row, x)
             frame = {
-                "policy": _shorten(policy, _MAX_TITLE),
+                "policy": shorten(policy, _MAX_TITLE),
                 "objective": self._objective(policy),
                 "end": _percent((times.max() - origin) / span),
                 "top": index * panel_height + _TITLE_HEIGHT,
@@ -106,7 +104,7 @@ class Gantt:
 
     def _caption(self, num_rows: int, *, is_merged: bool) -> list[str]:
         sentences = [
-            f"Schedules for {_shorten(self.instance, _MAX_TITLE)}, with a row for each machine.",
+            f"Schedules for {shorten(self.instance, _MAX_TITLE)}, with a row for each machine.",
             f"The {len(self.order):,} operations are too many to draw, so bars show when a machine is busy."
             if is_merged
             else "Each bar is an operation, coloured by its order.",
@@ -119,22 +117,22 @@ class Gantt:
 
     def _layout_orders(self, order: np.ndarray, row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
         """Return one shape per order and the labels, for B bars with left and right edges ``x`` (B, 2)."""
-        short_names = _distinct_labels(self.orders)
+        short_names = distinct_labels(self.orders)
         shapes = []
         labels: list[tuple[float, int, str, int]] = []
         for index in np.unique(order):
             name = self.orders[index]
             bars = order == index
-            shapes.append((_shorten(name, _MAX_TOOLTIP), _colour(index), _outline(row[bars], x[bars])))
+            shapes.append((shorten(name, MAX_TOOLTIP), order_colour(index), _outline(row[bars], x[bars])))
             labels.extend(_place_labels(short_names[name], row[bars], x[bars]))
         return {"orders": shapes, "labels": labels}
 
 
 def _layout_rows(names: Sequence[str]) -> dict[str, Any]:
     """Return each row's y, label and tooltip, and the left margin that the labels need."""
-    labels = _distinct_labels(names)
-    rows = [(_row_centre(row), labels[name], _shorten(name, _MAX_TOOLTIP)) for row, name in enumerate(names)]
-    return {"rows": rows, "margin": max(_text_width(label) for _, label, _ in rows) + _CHARACTER_WIDTH}
+    labels = distinct_labels(names)
+    rows = [(_row_centre(row), labels[name], shorten(name, MAX_TOOLTIP)) for row, name in enumerate(names)]
+    return {"rows": rows, "margin": max(text_width(label) for _, label, _ in rows) + CHARACTER_WIDTH}
 
 
 def _layout_busy(row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
@@ -148,7 +146,7 @@ def _layout_busy(row: np.ndarray, x: np.ndarray) -> dict[str, Any]:
 
 def _place_labels(label: str, row: np.ndarray, x: np.ndarray) -> Iterator[tuple[float, int, str, int]]:
     """Yield x in percent, y, the label and the narrowest axis that shows it, for each bar that it fits in."""
-    needed = _text_width(label)
+    needed = text_width(label)
     for index, (left, right) in zip(row, x / _WIDTH, strict=True):
         if widths := [width for width in _LABEL_BREAKPOINTS if (right - left) * width > needed]:
             yield _percent((left + right) / 2), _row_centre(index), label, widths[0]
@@ -160,51 +158,6 @@ def _outline(row: np.ndarray, x: np.ndarray) -> str:
         f"M{left:g} {_row_centre(index) - _BAR_HEIGHT // 2}H{right:g}v{_BAR_HEIGHT}H{left:g}z"
         for index, (left, right) in zip(row, x.round(1), strict=True)
     )
-
-
-def _colour(order: int) -> str:
-    """Return a colour that is light enough for dark text."""
-    lightness = (0.68, 0.76, 0.84)[order % 3]
-    channels = colorsys.hls_to_rgb(order * _GOLDEN_ANGLE % 1.0, lightness, 0.6)
-    return "#" + bytes(round(255 * channel) for channel in channels).hex()
-
-
-def _distinct_labels(names: Sequence[str]) -> dict[str, str]:
-    """Return a short label for each name. Labels that would be equal show the part where the names differ."""
-    labels = {name: _shorten(name, _MAX_LABEL) for name in names}
-    for length in (_MAX_LABEL, _MAX_TOOLTIP):
-        for group in _sharing_a_label(labels):
-            start = max(len(os.path.commonprefix(group)) - length // 2, 0)  # noqa: RUF071 (not paths)
-            labels |= {name: _excerpt(name, start, length) for name in group}
-    for group in _sharing_a_label(labels):
-        labels |= {name: f"{labels[name]} ({number})" for number, name in enumerate(group, 1)}
-    return labels
-
-
-def _sharing_a_label(labels: Mapping[str, str]) -> list[list[str]]:
-    groups = defaultdict(list)
-    for name, label in labels.items():
-        groups[tuple(label.split())].append(name)  # SVG collapses white space
-    return [group for group in groups.values() if len(group) > 1]
-
-
-def _excerpt(name: str, start: int, length: int) -> str:
-    """Return at most ``length`` characters from ``start`` on, with an ellipsis at each cut."""
-    text = f"…{name[start:]}" if start else name
-    return _UNPRINTABLE.sub(" ", text if len(text) <= length else f"{text[: length - 1]}…")
-
-
-def _shorten(name: str, length: int) -> str:
-    """Blank out control characters, and cut a long name in the middle, since serial numbers come last."""
-    if len(name) > length:
-        tail = (length - 1) // 2
-        name = f"{name[: length // 2]}…{name[-tail:]}"
-    return _UNPRINTABLE.sub(" ", name)
-
-
-def _text_width(text: str) -> int:
-    wide = sum(unicodedata.east_asian_width(character) in ("W", "F") for character in text)
-    return _CHARACTER_WIDTH * (len(text) + wide)
 
 
 def _row_centre(row: int) -> int:
