@@ -2,6 +2,7 @@
 
 import json
 import re
+from datetime import date
 from pathlib import Path
 
 import pytest
@@ -77,6 +78,9 @@ def test_training_shows_the_notes(ray_session, capsys):
         ("job_shop --data plain.csv --time_unit h", "--time_unit: would have no effect"),
         ("job_shop --data plain.csv --time_unit shifts", "--time_unit: must be s, min, h or d"),
         ("job_shop --data plain.csv --now 2024-03-01", "--now: would have no effect.*own_shop"),
+        ("job_shop --data plain.csv --hours 06:00-22:00", "--hours: would have no effect.*own_shop"),
+        ("order_book --data plain.csv --holidays 2024-05-01", "--holidays: would have no effect.*--now"),
+        ("order_book --data plain.csv --time_zone Berlin", "--time_zone: must be a name"),
         ("job_shop --data plain.csv --sheet A", "not an Excel workbook"),
         ("job_shop --data plain.csv --columns due=time", "--columns: due would have no effect"),
         ("job_shop --data plain.csv --columns order", "--columns: must name each column once"),
@@ -101,6 +105,21 @@ def test_new_data_do_not_inherit_the_stored_flags(caplog):
     assert "without the stored --now 2024-03-01" in caplog.text
 
 
+def test_the_calendar_holds_for_training_and_test():
+    Path("dated.csv").write_text("order,machine,hours,release\nA,saw,5,2024-04-02\n")
+    flags = {"now": "2024-03-30", "hours": "00:00-06:00", "holidays": "2024-04-01", "time_zone": "CET"}
+    problem = with_data(config_of(DatedShop), "dated.csv", {}, flags, trains=True).environment
+    assert [DatedShop.options_of(each).read()[0].release[0] for each in (problem, problem.held_out())] == [
+        11,
+        11,
+    ]
+
+
+def test_holidays_may_be_the_dates_of_a_yaml_list():
+    file = OrderFile(orders="plain.csv", holidays=[date(2024, 5, 1), "2024-12-24..2024-12-31"])
+    assert file.holidays == "2024-05-01,2024-12-24..2024-12-31"
+
+
 def test_a_subclass_still_selects_its_data_with_data_options():
     config = with_data(config_of(FirstShopOnly), "plain.csv", {}, trains=True)
     assert config.environment.dynamics.options["instances"] == ["plain"]
@@ -111,3 +130,6 @@ def test_the_example_of_the_manual_is_read(root):
     Path("example.csv").write_text(page.split("```")[1].removeprefix("csv\n"))
     (shop,) = OrderFile(orders="example.csv", now="2024-03-04T06:00").read()
     assert (shop.time.tolist(), shop.due.tolist()) == ([60, 240, 300, 100], [42 * 60, 8 * 60])
+    Path("state.csv").write_text(page.split("```csv\n")[2].split("```")[0])
+    (shop,) = OrderFile(orders="state.csv", now="2024-03-04T10:00").read()
+    assert (shop.running.sum(), shop.available.tolist()) == (1, [0, 30, 0])

@@ -114,7 +114,9 @@ def _parse_columns(text: str) -> dict[str, str]:
 def _as_arguments(options: Mapping[str, Any]) -> str:
     words = []
     for name, value in options.items():
-        is_mapping = isinstance(value, Mapping)
-        parts = [f"{role}={heading or ''}" for role, heading in value.items()] if is_mapping else [str(value)]
+        if isinstance(value, Mapping):
+            parts = [f"{role}={heading or ''}" for role, heading in value.items()]
+        else:
+            parts = list(map(str, value if isinstance(value, list) else [value]))
         words += [f"--{name}", ",".join(parts)]
     return shell.join(words)

@@ -1,13 +1,15 @@
 """Convert between dates and a shop's working time.
 
-Shapes: T times or dates, S shifts. An instant is in seconds since 1970 in UTC, and a clock time is the same
-count on the local clock. They are equal if no time zone is known.
+Shapes: T times or dates, S shifts, C clock changes. An instant is in seconds since 1970 in UTC, and a clock
+time is the same count on the local clock. They are equal if no time zone is known.
 """
 
 from __future__ import annotations
 
+from bisect import bisect
 from dataclasses import dataclass
-from datetime import UTC, tzinfo
+from datetime import UTC, datetime, timedelta, tzinfo
+from itertools import pairwise
 
 import numpy as np
 import pandas as pd
@@ -16,6 +18,8 @@ from camac_dra.utils.errors import TraceError
 
 DAY = 86_400  # seconds
 _THURSDAY = 3  # the weekday of 1970-01-01
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_STEP = 5 * DAY  # no zone changes its clock twice within this time
 _MAX_SECONDS = 400 * 365 * DAY  # before or after time 0
 
 
@@ -115,30 +119,39 @@ def instants(clock: np.ndarray, zone: tzinfo | None) -> np.ndarray:
     """
     if zone is None:
         return clock
-    by_old, by_new = (clock - _offsets(clock + margin, zone) for margin in (-DAY, DAY))
-    near = np.flatnonzero(np.abs(by_old - by_new) > 0.0)  # a clock change
-    result = by_old.astype(float)
-    late = near[clock_times(by_old[near], zone) != clock[near]]
-    result[late] = by_new[late]
-    skipped = late[clock_times(by_new[late], zone) != clock[late]]
-    low, high = np.floor(by_new[skipped]), np.ceil(by_old[skipped])
-    while (high - low > 1.0).any():
-        middle = (low + high) // 2
-        has_changed = clock_times(middle, zone) >= clock[skipped]
-        low, high = np.where(has_changed, low, middle), np.where(has_changed, middle, high)
-    result[skipped] = high
-    return result
+    changes, offsets = _clock_changes(zone, clock)
+    passed = (changes + offsets[:-1]).searchsorted(clock, "right")
+    return np.maximum(clock - offsets[passed], np.append(-np.inf, changes)[passed])
 
 
 def clock_times(moments: np.ndarray, zone: tzinfo | None) -> np.ndarray:
     """Return a zone's clock times (T,) at the instants (T,)."""
-    return moments if zone is None else moments + _offsets(moments, zone)
+    if zone is None:
+        return moments
+    changes, offsets = _clock_changes(zone, moments)
+    return moments + offsets[changes.searchsorted(moments, "right")]
 
 
-def _offsets(moments: np.ndarray, zone: tzinfo) -> np.ndarray:
-    """Return the seconds (T,) by which a zone is ahead of UTC at the instants (T,)."""
-    dates = pd.DatetimeIndex(np.floor(moments).astype("datetime64[s]"))
-    return _seconds(dates.tz_localize(UTC).tz_convert(zone).tz_localize(None)) - _seconds(dates)
+def _clock_changes(zone: tzinfo, moments: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the instants (C,) of the changes around ``moments``, and the UTC offsets (C + 1,)."""
+
+    def offset_at(moment: int) -> float:
+        return (
+            (_EPOCH + timedelta(seconds=moment)).astimezone(zone).utcoffset() or timedelta()
+        ).total_seconds()
+
+    known = moments[np.isfinite(moments)]
+    first, last = (int(known.min()), int(known.max())) if len(known) else (0, 0)
+    probes = range(first - _STEP, last + 2 * _STEP, _STEP)
+    changes, offsets = [], [offset_at(probes[0])]
+    for before, after in pairwise(probes):
+        if offset_at(after) != offsets[-1]:
+            unchanged = bisect(
+                range(before, after), False, key=lambda moment: offset_at(moment) != offsets[-1]
+            )
+            changes.append(before + unchanged)
+            offsets.append(offset_at(after))
+    return np.array(changes, float), np.array(offsets)
 
 
 def _seconds(dates: pd.DatetimeIndex) -> np.ndarray:

@@ -92,6 +92,7 @@ def test_the_zone_of_a_column_is_the_default():
         (pd.DataFrame(BASE | {"minutes": [1, True]}, ["a", "a"]), "orders, row at position 1: time"),
         (pd.DataFrame(BASE | {"running": True}, ["a", "b"]), r"index 'b': .*\(row at index 'a' is marked"),
         (pd.DataFrame(BASE | {"machine": ["saw", []]}), "index 1: machine must not be empty"),
+        (pd.DataFrame(BASE | {"order": ["A", "\ud800"]}, dtype=object), "not valid Unicode"),
         (pd.DataFrame(BASE).iloc[:0], "orders: has no rows"),
         (pd.DataFrame(BASE).iloc[:, [0, 1, 2, 2]], "must contain time exactly once"),
         (pd.DataFrame([[1, 2, 3]]), "orders: the header must contain order, machine, time"),

@@ -179,6 +179,7 @@ def test_now_dates_a_table_without_dates():
         ("1 h", {"hours": WEEK}, "--hours: would have no effect.*--now"),
         ("1 h", {"time_zone": "UTC"}, "--time_zone: would have no effect.*--now"),
         ("1 h", {"hours": WEEK, "plain": True}, "--hours: would have no effect in this scenario"),
+        ("1 h", {"now": 20240301}, "--now: must be text"),
         ("1 h", {"now": "today"}, "--now: must be a date"),
         ("1 h", {"now": NOW, "time_zone": "Europe"}, "--time_zone: must be a name"),
         ("1 h", {"now": NOW, "hours": ""}, "--hours: must give weekdays"),

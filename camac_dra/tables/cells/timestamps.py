@@ -72,6 +72,7 @@ _REWRITES = (
 )
 _ISO = r"^(?:19|20)\d\d-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)?$"
 _ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[+-]\d\d:\d\d)$"
+_ANY_ISO = f"{_ISO}|{_ISO_OFFSET}"
 _NUMERIC_DAY = re.compile(r"(\d+)([-/. ])(\d{1,2})(?:[-/. ](\d+))?$")
 _DIGITS = re.compile(r"(\d{4})(\d\d)(\d\d)$")
 _LENGTH = (
@@ -125,6 +126,8 @@ class ParsedTimestamps:
 
 def normalize_notation(texts: pa.Array) -> pa.Array:
     """Convert rare date notations to common ones. For example, 2024M03 becomes 2024-03."""
+    if share(texts, _ANY_ISO) > 0.5:  # no rare notation can be the majority
+        return texts
     for form, common in _REWRITES:
         if share(texts, form) > 0.5:
             texts = pc.replace_substring_regex(texts, form, common)
@@ -198,6 +201,9 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
 
 def utc_offsets(texts: pa.Array) -> np.ndarray:
     """Return the seconds (D,) by which each timestamp is ahead of UTC, or NaN if it does not say."""
+    if pc.all(pc.match_substring_regex(texts, _ANY_ISO)).as_py():  # the general pattern is slow to compile
+        zone, zones = pd.factorize(pc.replace_substring_regex(texts, r"^.{10}[T \d:.]*", "").to_pandas())
+        return np.array([_offset_seconds(text) for text in zones])[zone]
     return _offsets_of(parts(texts, _MOMENT))
 
 

@@ -129,7 +129,7 @@ def _with_instants(table: OrderTable, seconds: pd.Series) -> tuple[pd.DataFrame,
     if zone is None and len(stated):
         table.warn(f"Dates without a time zone, time 0 included, are in that of {shown(stated.index[0])}.")
         of_cells = offset_zone(stated.iloc[0])
-        zone = offset_zone(stated.get(table.options.now, stated.iloc[0]))
+        zone = offset_zone(stated.to_dict().get(table.options.now, stated.iloc[0]))
     clock = seconds.to_numpy()
     moments = instants(clock, of_cells)
     if len(stated):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Set
 from dataclasses import replace
 from datetime import timedelta
@@ -41,7 +42,10 @@ class FrameTable(OrderTable):
         columns = {role: frame.iloc[:, index] for role, index in self._matching.indices.items()}
         self._numeric = {role for role, column in columns.items() if column.dtype.kind in "iuf"}
         self._decimal_rule = decimals.DecimalRule(self.separator, ())
-        cells = pd.DataFrame({role: _texts(column) for role, column in columns.items()})
+        try:
+            cells = pd.DataFrame({role: _texts(column) for role, column in columns.items()})
+        except UnicodeEncodeError as error:
+            raise TraceError(f"{name}: the cell {shown(error.object)} is not valid Unicode text") from None
         cells = cells[(cells != "").any(axis=1)]
         if cells.empty:
             raise TraceError(f"{name}: has no rows")
@@ -65,24 +69,27 @@ def _texts(column: pd.Series) -> pd.Series:
     if isinstance(column.dtype, pd.StringDtype):
         return pd.Series(column.fillna("").str.strip().array, dtype=str)
     if column.dtype == object:
-        return pd.Series([_text(value) for value in column], dtype=str)
+        return pd.Series([_text(value) for value in column.tolist()], dtype=str)
     codes, values = pd.factorize(column)
     if isinstance(values, pd.DatetimeIndex) and values.tz is None and values.is_normalized:
         values = pd.Index(values.date)
-    texts = [*map(_text, values.array), ""]  # the code of a missing value is -1
+    distinct = values.to_numpy() if values.dtype.kind in "iuf" else values  # a float32 prints fewer digits
+    texts = [*map(_text, distinct), ""]  # the code of a missing value is -1
     return pd.Series(np.array(texts, object)[codes], dtype=str)
 
 
 def _text(value: Any) -> str:
     if isinstance(value, str):
         return value.strip()
+    if isinstance(value, float | np.floating):
+        if value.is_integer() and abs(float(value)) < _LARGEST_INTEGER:
+            return str(int(value))  # a missing value turns a column of integers into floats
+        return "" if math.isnan(value) else str(value)
     if pd.api.types.is_list_like(value):
         entries = [_text(entry) for entry in value]
         return "|".join(sorted(entries) if isinstance(value, Set) else entries)
     if pd.isna(value):
         return ""
-    if isinstance(value, float | np.floating) and value.is_integer() and abs(float(value)) < _LARGEST_INTEGER:
-        return str(int(value))  # a missing value turns a column of integers into floats
     if isinstance(value, timedelta | np.timedelta64):
         return f"{pd.Timedelta(value).total_seconds():.6f}".rstrip("0").removesuffix(".") + " s"
     return str(value)

@@ -65,7 +65,7 @@ _USUAL = {
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
-    "running": ["(is)?running|inprogress"],
+    "running": ["(is)?running"],
     "unavailable_until": ["(machine)?(unavailable|down)until"],
     "best_known": ["bestknown"],
     "optimal_start": ["optimalstart"],

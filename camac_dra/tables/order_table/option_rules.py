@@ -10,10 +10,15 @@ from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, sec
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK, ReadOptions
 from camac_dra.tables.order_table.working_hours import parse_holidays, parse_hours
 from camac_dra.utils.errors import TraceError, did_you_mean
+from camac_dra.utils.schema.base import shown
 
 
 def invalid_options(options: ReadOptions) -> Iterator[tuple[str, str]]:
     """Yield the name and the broken rule of each option that is malformed, or useless in the scenario."""
+    for name in options.given(("time_unit", *DATE_OPTIONS)):
+        if not isinstance(value := getattr(options, name), str):
+            yield name, f"must be text, as on the command line, got {shown(value)}"
+            return
     for role, heading in options.columns:
         if role not in ROLES:
             yield "columns", f"can name {', '.join(ROLES)}, got {role!r}.{did_you_mean(role, ROLES)}"

@@ -5,6 +5,7 @@ Shapes: O rows of operations, with one machine each; K rows that describe a mach
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection
 
 import numpy as np
@@ -17,7 +18,6 @@ from camac_dra.utils.schema.base import shown
 
 _YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
 _NO = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
-_KEYS = ["instance", "machine"]
 
 
 def describe_machines(table: OrderTable, source: np.ndarray) -> OrderTable:
@@ -49,17 +49,22 @@ def add_machine_state(
         return rows
     stated = pd.DataFrame({"machine": machines.names("machine")})
     stated["instance"] = machines.names("instance") if "instance" in table else rows["instance"].iloc[0]
-    _note_unused_machines(machines, stated, rows)
-    machine = stated.groupby(_KEYS, sort=False).ngroup().to_numpy()
+    machine, distinct = _keys(stated).factorize()
+    _, first = np.unique(machine, return_index=True)
+    of_rows = pd.Index(distinct).get_indexer(_keys(rows))  # (O,) or -1
+    _note_unused_machines(machines, stated, ~np.isin(machine, of_rows), rows)
+    columns = {}
     if until is not None:
         times = pd.Series(np.maximum(until, 0.0))
-        stated["available"] = machines.common_values("unavailable_until", times, machine, "for a machine")
+        columns["available"] = machines.common_values("unavailable_until", times, machine, "for a machine")
     if "family" in rows:
         names = machines.cells["family"].reset_index(drop=True)
         names = names.mask((names == "") | (machines.cells["order"] != "").to_numpy())
-        stated["machine_family"] = machines.common_values("family", names, machine, "for a machine")
-        _note_misspelt_family(machines, names, set(rows["family"]))
-    return rows.merge(stated.drop_duplicates(_KEYS), how="left", on=_KEYS)
+        columns["machine_family"] = machines.common_values("family", names, machine, "for a machine")
+        _note_misspelt_family(machines, names, rows["family"].unique().tolist())
+    return rows.assign(
+        **{name: np.append(column.to_numpy()[first], np.nan)[of_rows] for name, column in columns.items()}
+    )
 
 
 def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source: np.ndarray) -> pd.DataFrame:
@@ -72,7 +77,7 @@ def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source
         return rows
     table.refuse(running & _is_listed(source), "machine", "must be a single machine in a running row")
     _refuse_second(table, running, order, "an order")
-    _refuse_second(table, running, rows.groupby(_KEYS, sort=False).ngroup().to_numpy(), "a machine")
+    _refuse_second(table, running, _keys(rows).factorize()[0], "a machine")
     is_first = (rows["rank"] == rows["rank"].groupby(order).transform("min")).to_numpy()
     rule = "must mark the first remaining step of its order (remove the rows of finished steps)"
     table.refuse(running & ~is_first, "running", rule)
@@ -96,6 +101,11 @@ def _marks(table: OrderTable) -> np.ndarray:
     return running
 
 
+def _keys(rows: pd.DataFrame) -> pd.Index:
+    """Return a text for each row that identifies its machine among those of all instances."""
+    return pd.Index(rows["instance"] + "\x1f" + rows["machine"])
+
+
 def _is_listed(source: np.ndarray) -> np.ndarray:
     """Return a mask (O,) of the rows that come from a list of machines."""
     return np.bincount(source)[source] > 1
@@ -108,9 +118,9 @@ def _refuse_second(table: OrderTable, running: np.ndarray, group: np.ndarray, ow
         table.refuse(is_second, "running", f"must mark only one operation of {owner} ({first} is marked too)")
 
 
-def _note_unused_machines(machines: OrderTable, stated: pd.DataFrame, rows: pd.DataFrame) -> None:
-    used = pd.MultiIndex.from_frame(rows[_KEYS])
-    is_unused = ~pd.MultiIndex.from_frame(stated[_KEYS]).isin(used)
+def _note_unused_machines(
+    machines: OrderTable, stated: pd.DataFrame, is_unused: np.ndarray, rows: pd.DataFrame
+) -> None:
     is_list = is_unused & stated["machine"].str.contains("[|;]")
     machines.refuse(is_list, "machine", "must be a single machine in a row without an order")
     if is_unused.any():
@@ -129,7 +139,9 @@ def _note_misspelt_family(machines: OrderTable, names: pd.Series, known: Collect
 
 
 def _suggestion(name: str, known: Collection[str]) -> str:
-    """Suggest a similar name, unless only its number differs."""
-    digits = [sign for sign in name if sign.isdigit() and sign != "0"]
-    alike = [other for other in known if [s for s in other if s.isdigit() and s != "0"] == digits]
-    return did_you_mean(name, sorted(alike))
+    """Suggest a similar name with the same numbers, since "saw 3" is no misspelling of "saw 2"."""
+    return did_you_mean(name, sorted(other for other in known if _numbers(other) == _numbers(name)))
+
+
+def _numbers(name: str) -> list[str]:
+    return re.findall(r"[1-9]\d*", name)

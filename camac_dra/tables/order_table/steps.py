@@ -112,7 +112,8 @@ def _step_numbers(steps: pd.Series, order: np.ndarray) -> np.ndarray | None:
 def _numbering_faults(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> dict[str, np.ndarray]:
     """Return the rows (O,) whose numbers do not give a clear route, by cause."""
     steps, machines = (table.cells[role].to_numpy() for role in ("step", "machine"))
-    is_doubtful = _descends(order, rank) & ~_is_sortable(table.cells["step"], order)
+    if (is_doubtful := _descends(order, rank)).any():
+        is_doubtful = is_doubtful & ~_is_sortable(table.cells["step"], order)
     return {
         "repeat a number in another spelling": _repeats(order, rank) & ~_repeats(order, steps),
         "repeat with the same order and machine": _repeats(order, rank, machines),

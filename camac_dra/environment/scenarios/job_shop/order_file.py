@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
 from datetime import date
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Self
@@ -12,7 +13,7 @@ from pydantic import BeforeValidator, Field
 
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
-from camac_dra.tables.orders import read_orders, select_shops
+from camac_dra.tables.orders import Orders, read_orders, select_shops
 from camac_dra.utils.config.validation import checked
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -104,12 +105,7 @@ class OrderFile(Section):
             return ()
         orders = read_orders(self.orders, self._options())
         shops = select_shops(orders.shops, self.instances, self.orders)
-        notes = [f"Read {_describe_size(shops)} from {Path(self.orders).name}.", orders.layout, *orders.notes]
-        if not self.plain and all(shop.due is None for shop in shops):
-            notes.append("There are no due dates.")
-        elif 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
-            notes.append("Most orders would be late even in an empty shop. Check the units and time 0.")
-        return tuple(map(_printable, notes))
+        return reading_notes(replace(orders, shops=shops), Path(self.orders).name, plain=self.plain)
 
     def _options(self) -> ReadOptions:
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
@@ -120,6 +116,17 @@ class OrderFile(Section):
             plain=self.plain,
             **{name: getattr(self, name) for name in DATE_OPTIONS},
         )
+
+
+def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[str, ...]:
+    """Return the sentences of `OrderFile.notes` for ``orders`` that were read from ``source``."""
+    shops = orders.shops
+    notes = [f"Read {_describe_size(shops)} from {source}.", orders.layout, *orders.notes]
+    if not plain and all(shop.due is None for shop in shops):
+        notes.append("There are no due dates.")
+    elif 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
+        notes.append("Most orders would be late even in an empty shop. Check the units and time 0.")
+    return tuple(map(_printable, notes))
 
 
 def _printable(text: str) -> str:
