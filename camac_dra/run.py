@@ -30,6 +30,7 @@ from camac_dra.cli import (
     plan,
     resume,
     scenarios,
+    schedule,
     train,
     validate,
 )
@@ -44,6 +45,7 @@ COMMANDS: dict[str, Command] = {
     "plan": plan.COMMAND,
     "resume": resume.COMMAND,
     "evaluate": evaluate.COMMAND,
+    "schedule": schedule.COMMAND,
     "deploy": deploy.COMMAND,
     "export": export.COMMAND,
     "clean": clean.COMMAND,

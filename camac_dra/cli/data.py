@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 from collections.abc import Collection, Iterator, Mapping
 from itertools import chain
-from textwrap import fill
 from typing import Any
 
 from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
+from camac_dra.cli.output import print_sentences
 from camac_dra.utils.command_line import output_option, path_option
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
@@ -134,12 +134,7 @@ def print_data_notes(config: Config, *, trains: bool) -> None:
     problem = config.environment
     problems = (problem, problem.held_out()) if trains else (problem.held_out(),)
     files = dict.fromkeys(dynamics_class(each).data_notes(each) for each in problems)
-    for index, note in enumerate(chain.from_iterable(files)):
-        label = ("" if index else "Orders:").ljust(13)
-        print(
-            fill(note, 80, initial_indent=label, subsequent_indent=" " * 13, break_on_hyphens=False),
-            flush=True,
-        )
+    print_sentences("Orders:", chain.from_iterable(files))
 
 
 def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
+from textwrap import fill
 
 from camac_dra.utils.command_line import module_command
 
@@ -18,6 +19,14 @@ def print_location(folder: Path, url: str | None = None) -> None:
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")
+
+
+def print_sentences(label: str, sentences: Iterable[str]) -> None:
+    """Print a paragraph for each sentence, beside one ``label``."""
+    for index, sentence in enumerate(sentences):
+        indent = ("" if index else label).ljust(13)
+        text = fill(sentence, 80, initial_indent=indent, subsequent_indent=" " * 13, break_on_hyphens=False)
+        print(text, flush=True)
 
 
 def training_entry(caveats: Sequence[str]) -> dict[str, Sequence[str]]:

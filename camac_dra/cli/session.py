@@ -19,6 +19,7 @@ from camac_dra.utils.file_handler import atomic_directory
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
+from camac_dra.utils.schema.base import BUILTIN
 
 if TYPE_CHECKING:
     from camac_dra.utils.reporting.progress import Display
@@ -52,10 +53,8 @@ def cluster_address(args: argparse.Namespace) -> str | None:
 
 def local_path(path: str) -> str:
     """Return the local path of a run or checkpoint, downloading it first if ``path`` is a URL."""
-    from camac_dra.models.checkpoints import is_builtin
-
     if not is_url(path):
-        return path if is_builtin(path) else find_earlier_output(path)
+        return path if path.startswith(BUILTIN) else find_earlier_output(path)
     from camac_dra.training.persistence.mirror import fetch
 
     check_no_credentials(path, "--checkpoint")

@@ -27,23 +27,25 @@ def gantt_chart(schedules: Mapping[str, Schedule]) -> Gantt:
     return Gantt("schedule", shop.name, shop.orders, shop.machines, order, machine, spans, tardiness)
 
 
-def check_schedule_path(path: StrPath, inputs: Iterable[str] = ()) -> None:
-    """Check that `write_schedules` can write to ``path``, without leaving a file or folder behind.
+def check_schedule_path(
+    path: StrPath, inputs: Iterable[str] = (), *, option: str = "--schedule", chart: str = ".svg"
+) -> None:
+    """Check that a table and its ``chart``, a suffix, can be written, without leaving anything behind.
 
     Raises:
         ConfigurationError: ``path`` does not end in ``.csv``, or one of ``inputs`` would be overwritten.
         OutputError: ``path`` or the chart's path is a folder, or is not writable.
     """
     if not os.fspath(path).lower().endswith(".csv"):
-        raise ConfigurationError(f"--schedule: the file name must end in .csv, got {os.fspath(path)!r}")
+        raise ConfigurationError(f"{option}: the file name must end in .csv, got {os.fspath(path)!r}")
     sources = [source for source in inputs if os.path.exists(source)]
-    for target in (Path(path), _chart_path(path)):
+    for target in (Path(path), Path(path).with_suffix(chart)):
         if os.path.exists(target) and any(map(target.samefile, sources)):
-            raise ConfigurationError(f"--schedule: {target} is also an input file. Choose another name")
+            raise ConfigurationError(f"{option}: {target} is also an input file. Choose another name")
         try:
             _check_writable(target)
         except OutputError as error:
-            raise OutputError(f"--schedule: {error}") from error
+            raise OutputError(f"{option}: {error}") from error
 
 
 def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], chart: Gantt) -> Path:

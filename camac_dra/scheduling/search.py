@@ -1,0 +1,122 @@
+"""Improves a whole schedule with the scenarios' local searches.
+
+A *sequence* lists the options that run, in a topological order that begins with the running ones.
+
+Axes: N orders, M machines, J operations, P operations that have yet to start.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import NamedTuple
+
+import numpy as np
+
+from camac_dra.environment.scenarios.job_shop.events import options_table
+from camac_dra.environment.scenarios.job_shop.order_book.annealing import ENTRY, Margins, Situation, anneal
+from camac_dra.environment.scenarios.job_shop.tabu_search import shift_left, tabu_search
+from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
+
+_MOVES_PER_OPERATION = 2_000
+_MAX_VISITS = 4e8  # a move visits every operation, so a large shop gets fewer
+_FULL_HEAT_MOVES = 50  # per operation; fewer could not undo the disorder of the full temperature
+_TARDINESS_TEMPERATURE = 0.6  # in mean operation times
+_MAKESPAN_TEMPERATURE = 0.08
+_TIE_BREAKERS = Margins(flow_time=0.01, machine_time=0.02, stretch=1.0)
+
+
+class _State(NamedTuple):
+    ready: np.ndarray  # (N,)
+    free: np.ndarray  # (M,)
+    family: np.ndarray  # (M,)
+
+
+def cost(schedule: Schedule) -> tuple[float, float]:
+    """Return the weighted tardiness, or else the makespan, and then the sum of the orders' ends."""
+    objective = schedule.makespan if schedule.shop.due is None else schedule.weighted_tardiness
+    return objective, float(schedule.completion.sum())
+
+
+def retimed(schedule: Schedule) -> Schedule:
+    """Return the feasible schedule with the same sequences, in which every operation starts when it can."""
+    return _schedule(schedule.shop, _sequence(schedule))
+
+
+def has_tabu_search(shop: Shop) -> bool:
+    """Return whether a shop is a plain job shop, apart from its releases and its present state."""
+    has_setups = shop.setup is not None and shop.setup.any()
+    return shop.due is None and len(shop.first_option) == len(shop.time) and not has_setups
+
+
+def improved(start: Schedule, effort: float, seed: int = 0) -> Schedule:
+    """Return a schedule whose `cost` is at most that of ``start``. The work is proportional to ``effort``."""
+    shop, sequence = start.shop, _sequence(start)
+    running, waiting = np.split(sequence, [0 if shop.running is None else shop.running.sum()])
+    if not len(waiting):
+        return start
+    moves = math.ceil(effort * min(_MOVES_PER_OPERATION * len(waiting), _MAX_VISITS / len(waiting)))
+    search = _tabu_search if has_tabu_search(shop) else _anneal
+    waiting = search(shop, waiting, _simulate(shop, running)[1], moves, seed)
+    return min(start, _schedule(shop, np.append(running, waiting)), key=cost)
+
+
+def _sequence(schedule: Schedule) -> np.ndarray:
+    option, running = schedule.option, schedule.shop.running
+    is_waiting = np.ones(len(option), bool) if running is None else ~running[option]
+    return option[np.lexsort((schedule.spans[:, 1], schedule.spans[:, 0], is_waiting))]
+
+
+def _schedule(shop: Shop, sequence: np.ndarray) -> Schedule:
+    by_operation = sequence.argsort()
+    return Schedule(shop, _simulate(shop, sequence)[0][by_operation], sequence[by_operation])
+
+
+def _simulate(shop: Shop, sequence: np.ndarray) -> tuple[np.ndarray, _State]:
+    """Return the start and end (len(sequence), 2) of each option, and the state after the last."""
+    num_machines = len(shop.machines)
+    ready = np.zeros(len(shop.orders)) if shop.release is None else shop.release.astype(float)
+    free = np.zeros(num_machines) if shop.available is None else shop.available.astype(float)
+    current = np.full(num_machines, NO_FAMILY)
+    if shop.machine_family is not None:
+        current[:] = shop.machine_family
+    options = options_table(shop)[["machine", "family", "time", "setup"]][sequence].tolist()
+    spans = np.empty((len(sequence), 2))
+    for span, order, (machine, family, time, setup) in zip(spans, shop.order[sequence], options, strict=True):
+        span[0] = max(ready[order], free[machine])
+        is_set_up = family == current[machine] != NO_FAMILY
+        span[1] = ready[order] = free[machine] = span[0] + (0.0 if is_set_up else setup) + time
+        current[machine] = family
+    return spans, _State(ready, free, current)
+
+
+def _tabu_search(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: int) -> np.ndarray:
+    options = np.sort(sequence)  # (P,) by order, and then by route
+    operations = shop.order[options], shop.machine[options], shop.time[options], state.ready, state.free
+    best = tabu_search(*operations, options.searchsorted(sequence), moves, seed)
+    _, start = shift_left(*operations, best)
+    return options[np.lexsort((start + shop.time[options], start))]
+
+
+def _anneal(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: int) -> np.ndarray:
+    num_orders, operation = len(shop.orders), shop.operation[sequence]
+    plan = np.zeros(len(sequence), ENTRY)
+    plan["order"] = shop.order[sequence]
+    plan["option"] = sequence
+    plan["first_option"] = shop.first_option[operation]
+    plan["num_options"] = np.bincount(shop.operation)[operation]
+    weight = np.ones(num_orders) if shop.weight is None else shop.weight
+    situation = Situation(
+        options=options_table(shop),
+        due=np.full(num_orders, np.inf) if shop.due is None else shop.due.astype(float),
+        weight=weight / (weight.mean() or 1.0),
+        has_due_dates=shop.due is not None,
+        **state._asdict(),
+    )
+    heat = _MAKESPAN_TEMPERATURE if shop.due is None else _TARDINESS_TEMPERATURE
+    heat *= (
+        min(moves / len(plan) / _FULL_HEAT_MOVES, 1.0)
+        * situation.options["load"].sum()
+        / len(shop.first_option)
+    )
+    anneal(plan, situation, _TIE_BREAKERS, moves, heat, np.random.default_rng(seed))
+    return plan["option"].astype(np.int64)
