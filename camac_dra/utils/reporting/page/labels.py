@@ -23,10 +23,10 @@ def order_colour(order: int) -> str:
     return "#" + bytes(round(255 * channel) for channel in channels).hex()
 
 
-def distinct_labels(names: Sequence[str]) -> dict[str, str]:
+def distinct_labels(names: Sequence[str], max_length: int = _MAX_LABEL) -> dict[str, str]:
     """Return a short label for each name. Labels that would be equal show the part where the names differ."""
-    labels = {name: shorten(name, _MAX_LABEL) for name in names}
-    for length in (_MAX_LABEL, MAX_TOOLTIP):
+    labels = {name: shorten(name, max_length) for name in names}
+    for length in (max_length, MAX_TOOLTIP):
         for group in _sharing_a_label(labels):
             start = max(len(os.path.commonprefix(group)) - length // 2, 0)  # noqa: RUF071 (not paths)
             labels |= {name: _excerpt(name, start, length) for name in group}

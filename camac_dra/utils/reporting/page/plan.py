@@ -19,6 +19,7 @@ from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 _PAGE_WIDTH = 800  # of a time axis that fits on a laptop's screen, and on paper
 _MAX_WIDTH = 30_000
 _BAR_WIDTH = 56  # at most, on average over the machine with the most operations
+_MAX_MACHINE_LABEL = 30  # characters
 _LABEL_MARGIN = 24  # for the signs of late and running work
 
 
@@ -69,7 +70,7 @@ def plan_page(schedule: Schedule, title: str, summary: Sequence[str], notes: Seq
     the table come last. All text is escaped.
     """
     shop = schedule.shop
-    axis = _axis(schedule)
+    axis = time_axis(schedule)
     orders = _orders(schedule, axis)
     lateness = schedule.tardiness
     operations = _operations(schedule, axis, orders)
@@ -100,7 +101,7 @@ def plan_page(schedule: Schedule, title: str, summary: Sequence[str], notes: Seq
     )
 
 
-def _axis(schedule: Schedule) -> NumberAxis:
+def time_axis(schedule: Schedule) -> NumberAxis:
     """Return an axis that is long enough for a typical bar to show its label."""
     shop = schedule.shop
     has_downtime = shop.available is not None and shop.available.any()
@@ -164,7 +165,7 @@ def _operations(schedule: Schedule, axis: NumberAxis, orders: Sequence[_Order]) 
 def _machines(schedule: Schedule, axis: NumberAxis, operations: Sequence[_Operation]) -> list[_Machine]:
     """Return the machines that have work or are unavailable."""
     shop = schedule.shop
-    labels = distinct_labels(shop.machines)
+    labels = distinct_labels(shop.machines, _MAX_MACHINE_LABEL)
     available = np.zeros(len(shop.machines)) if shop.available is None else shop.available
     until = _texts_where(available > 0.0, available, axis, ends=False)
     machines = [

@@ -90,26 +90,29 @@ class DateAxis(NumberAxis):
             dates = self.timeline.dates(times, ends=ends)
         except TraceError:
             return super().texts(times)
-        has_seconds = self.typical * self.timeline.unit < _SHORT_OPERATION
-        return _date_texts(dates, " %Y, %H:%M:%S" if has_seconds else " %Y, %H:%M")
+        return _date_texts(dates, " %Y, %H:%M:%S" if self._has_seconds else " %Y, %H:%M")
 
     def duration(self, time: float) -> str:
-        """Return a positive duration in hours and minutes, or in minutes and seconds if it is short."""
+        """Return a positive duration in hours and minutes, with seconds only where they matter."""
         seconds = round(time * self.timeline.unit)
-        if seconds < 3600:
+        if seconds < (3600 if self._has_seconds else 60):
             parts = zip(divmod(seconds, 60), ("min", "s"), strict=True)
         else:
             parts = zip(divmod(round(seconds / 60), 60), ("h", "min"), strict=True)
         return " ".join(f"{count:,} {unit}" for count, unit in parts if count) or "< 1 s"
 
     def ticks(self) -> list[tuple[float, str]]:
-        """Return ticks at the starts of days and shifts, and at the round clock times that fit between."""
+        """Return ticks where work resumes after a break, and at the round clock times that fit between."""
         gap = self._time_of(_TICK_GAP)
         least = gap * self.timeline.unit
         step = next((step for step in _CLOCK_STEPS if step >= least), _WEEK * math.ceil(least / _WEEK))
-        candidates = self._multiples(step)
-        if step < DAY:
-            candidates = np.concatenate([self.breaks(), self._multiples(DAY), candidates])
+        if step >= DAY:
+            candidates = self._every(step, _FIRST_MONDAY)
+        elif len(breaks := self.breaks()):
+            (resumed,) = self.timeline.dates(breaks[:1])
+            candidates = np.append(breaks, self._every(step, 3600 * resumed.hour))
+        else:
+            candidates = self._every(step, 0)
         times: list[float] = []
         for time in [*candidates.tolist(), self.first]:
             index = bisect(times, time)
@@ -129,17 +132,21 @@ class DateAxis(NumberAxis):
         resumed = resumed[(first < resumed) & (resumed < last)]
         return self.timeline.times_at(resumed if len(resumed) * _BREAK_GAP <= self.width else resumed[:0])
 
+    @property
+    def _has_seconds(self) -> bool:
+        return self.typical * self.timeline.unit < _SHORT_OPERATION
+
     def _instants(self) -> np.ndarray:
         """Return the Unix times (2,) of the beginning and the end of the axis."""
         (first,) = self.timeline.dates(np.array([self.first]))
         (last,) = self.timeline.dates(np.array([self.last]), ends=True)
         return np.array([first.timestamp(), last.timestamp()])
 
-    def _multiples(self, step: int) -> np.ndarray:
-        """Return the times (T,) on the axis at which the clock shows a multiple of ``step`` seconds."""
+    def _every(self, step: int, origin: int) -> np.ndarray:
+        """Return the times (T,) on the axis whose clock time is ``origin`` plus a multiple of ``step``."""
         first, last = self._instants()
-        low, high = (clock_times(np.array([first, last]), self.timeline.zone) - _FIRST_MONDAY) / step
-        clock = _FIRST_MONDAY + step * np.arange(math.ceil(low), math.floor(high) + 1, dtype=float)
+        low, high = (clock_times(np.array([first, last]), self.timeline.zone) - origin) / step
+        clock = origin + step * np.arange(math.ceil(low), math.floor(high) + 1, dtype=float)
         return self.timeline.times_at(instants(clock, self.timeline.zone))
 
 
