@@ -1,7 +1,7 @@
 """A small shop in SimPy behind HTTP, as an example for ``deploy --plant``. It shares no code with camac_dra.
 
     python experiments/simpy_shop.py --port 8080
-    python -m camac_dra.run deploy --checkpoint builtin:order_book --plant http://127.0.0.1:8080 --interval 0.2
+    python -m camac_dra.run deploy --checkpoint builtin:order_book --plant http://127.0.0.1:8080 --interval 1
 
 Orders arrive and are cancelled, machines stop, and a foreman sometimes ignores the advice. The shop prints
 its tardiness once all orders are done, and serves until Ctrl-C. Times are in minutes.
@@ -89,6 +89,7 @@ class SimPyShop:
         orders: list[Order] | None = None,
         *,
         speed: float = 0.0,
+        tick: float = 0.0,
         faults: float = 0.0,
         max_open: float = math.inf,
         seed: int = 0,
@@ -98,6 +99,7 @@ class SimPyShop:
         Args:
             speed: minutes per second, from the first read. With 0, the shop runs in lock-step: every read but
                 the first moves the clock to the next event.
+            tick: in lock-step, the clock moves by this many minutes instead, if it is above 0.
             faults: the probability that an order is cancelled, that a machine stops when an order arrives,
                 and that the foreman ignores a start.
             max_open: further orders wait outside, and their dates move accordingly.
@@ -110,7 +112,7 @@ class SimPyShop:
         self.unfinished = len(orders)
         self.started: list[tuple[int, int, str]] = []
         self.tardiness = 0.0
-        self._speed, self._faults = speed, faults
+        self._speed, self._tick, self._faults = speed, tick, faults
         self._rng = random.Random(seed)
         self._room = simpy.Container(self.env, init=min(max_open, len(orders)))
         self._first_read: float | None = None
@@ -156,14 +158,18 @@ class SimPyShop:
         env = self.env
         if self._first_read is None:
             self._first_read = time.monotonic()
-        elif self._speed:
-            env.run(env.timeout(max(self._speed * (time.monotonic() - self._first_read) - env.now, 0.0)))
+            return
+        if self._speed:
+            until = self._speed * (time.monotonic() - self._first_read)
+        elif self._tick:
+            until = env.now + self._tick
         else:
             while self.started and env.peek() == env.now:  # the starts since the last read
                 env.step()
-            upcoming = env.peek()
-            while env.peek() == upcoming < math.inf:
-                env.step()
+            until = env.now if env.peek() == math.inf else env.peek()
+        env.timeout(max(until - env.now, 0))
+        while env.peek() <= until:
+            env.step()
 
     def _arrive(self, orders: list[Order]) -> Iterator[simpy.Event]:
         for order in orders:
@@ -233,8 +239,8 @@ def main() -> None:
     """Serve a shop until Ctrl-C."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("--port", type=int, default=8080)
-    parser.add_argument("--orders", type=int, default=60, help="the number of orders")
-    parser.add_argument("--speed", type=float, default=5.0, help="minutes per second; 0 for lock-step")
+    parser.add_argument("--orders", type=int, default=30, help="the number of orders")
+    parser.add_argument("--speed", type=float, default=2.0, help="minutes per second; 0 for lock-step")
     parser.add_argument("--faults", type=float, default=0.05, help="the probability of each kind of fault")
     args = parser.parse_args()
     shop = SimPyShop(random_orders(args.orders), speed=args.speed, faults=args.faults)

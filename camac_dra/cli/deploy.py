@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli import deploy_jobs
+from camac_dra.cli import deploy_jobs, shop_request
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.order_flags import order_flags
@@ -60,13 +60,14 @@ OPTIONS = {
         "SECONDS",
         "Start decisions at least this many seconds apart. For a real plant with agents trained with "
         "model.bidding=forecast or slack, the default is the step length used in training. For a batch "
-        "scheduler, it is 60. Otherwise, it is 0.",
+        "scheduler, it is 60, and for a running shop 5. Otherwise, it is 0.",
         type=float,
         default=0.0,
     ),
     "--steps": option(
         "N",
-        "Stop after N decisions. The default is one episode, or no limit for a batch scheduler.",
+        "Stop after N decisions. The default is one episode, or no limit for a batch scheduler or a "
+        "running shop.",
         type=int,
     ),
     "--seed": option("S", "Use this random seed for the simulated plant and for sampled actions.", type=int),
@@ -93,7 +94,8 @@ OPTIONS = {
         "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path "
         "of a function that returns a custom plant. With environment.factory, give a second factory, which "
         "gets the same options. By default, the plant is simulated. For a batch scheduler (slurm: or "
-        "kubernetes-jobs:CONTEXT), release held jobs when --price is low; this needs no checkpoint.",
+        "kubernetes-jobs:CONTEXT), release held jobs when --price is low; this needs no checkpoint. With "
+        "the order book's agents, give a running shop: http://HOST/PATH, or the dotted path of its class.",
     ),
     "--evict": flag(
         "Evict new pods that exceed their team's quota. Kubernetes sometimes admits such pods before it "
@@ -124,7 +126,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         return deploy_jobs.deploy_jobs(args, [*given, *(f"--{name}" for name in overrides)])
     if refused := [name for name in given if name in deploy_jobs.OPTIONS]:
         raise ConfigurationError(f"{refused[0]}: applies only to --plant slurm: or kubernetes-jobs:CONTEXT")
-    return _deploy_agents(args, overrides)
+    return _deploy_agents(args, overrides, given)
 
 
 def _given_options(args: argparse.Namespace) -> list[str]:
@@ -137,19 +139,31 @@ def _given_options(args: argparse.Namespace) -> list[str]:
     return given
 
 
-def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: list[str]) -> int:
     display = prepare_session(quiet=args.quiet)
+    from camac_dra.deployment.running_shop import deploy_shop
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.models.run_status import TrainingStatus, training_status
 
     config, request = _build_request(args, overrides)
+    shop = None
+    if shop_request.is_running_shop(config, args.plant):
+        shop = shop_request.build_request(
+            args, [*given, *(f"--{name}" for name in overrides)], config, request
+        )
+    else:
+        config = _with_files(args, overrides, config)
     # Read this now, since a run that goes on may delete the checkpoint.
     status = TrainingStatus(args.policy) if args.policy else training_status(Path(str(request.checkpoint)))
-    print_data_notes(config, trains=False)
+    if shop is None:
+        print_data_notes(config, trains=False)
     with _log_folder(args.log, config, request) as log:
         request = replace(request, log_dir=log)
-        deployed = deploy(config, request, display.say)
+        if shop is None:
+            deployed = deploy(config, request, display.say)
+        else:
+            deployed = deploy_shop(args.plant, replace(shop, log_dir=log), config=config, say=display.say)
         print(deployed.text())
         if deployed.schedule is not None:
             path = args.schedule or log / SCHEDULE_FILE
@@ -245,12 +259,6 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     folder, config = resolve_checkpoint_and_config(args, settings)
     if config.environment.factory is not None:
         refuse_allocation_options(_given_options(args))
-    config = with_data(
-        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
-    )
-    check_output_files(config, args.schedule, args.json)
-    if args.schedule is not None and args.steps is not None:
-        raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
     request = Request(
         checkpoint=folder,
         rule=args.policy,
@@ -267,6 +275,17 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         evict=args.evict,
     )
     return config, request
+
+
+def _with_files(args: argparse.Namespace, overrides: dict[str, Any], config: Config) -> Config:
+    """Return ``config`` with ``--data``, and check the output files."""
+    config = with_data(
+        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
+    )
+    check_output_files(config, args.schedule, args.json)
+    if args.schedule is not None and args.steps is not None:
+        raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
+    return config
 
 
 def runtime_options(**values: Any) -> Options:

@@ -27,6 +27,20 @@ from camac_dra.utils.errors import PlantError, did_you_mean
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
+def request_json(client: HttpClient, method: str, path: str, body: Any = None) -> Any:
+    """Send a request with PLANT_TOKEN, and return the parsed response body if the method is GET.
+
+    Raise `PlantError` if the response's status is not 2xx.
+    """
+    with closing(client):  # an open connection would block a single-threaded service
+        response = client.request(method, path, body, plant_token())
+    if not 200 <= response.status < 300:
+        hint = ". Check PLANT_TOKEN" if response.status in (401, 403) else ""
+        raise PlantError(f"{response.url}: the request failed with {response.status} {response.reason}{hint}")
+    # Any reply acknowledges a POST, except HTML, which indicates a login page or the wrong service.
+    return response.json() if method == "GET" or response.body.lstrip().startswith(b"<") else None
+
+
 class WebPlant(MeasuredPlant):
     """A plant backed by an external web service. The module docstring describes the protocol."""
 
@@ -43,7 +57,7 @@ class WebPlant(MeasuredPlant):
 
     def measure(self) -> Measurement:
         """Fetch the service's current state."""
-        state = self._request("GET", "/state")
+        state = request_json(self._client, "GET", "/state")
         if not isinstance(state, Mapping) or not isinstance(state.get("demand"), Mapping):
             raise PlantError(
                 f"{self._url}/state: the response must be a JSON object whose 'demand' field has the form "
@@ -70,22 +84,7 @@ class WebPlant(MeasuredPlant):
             agent: dict(zip(self._resources, row, strict=True))
             for agent, row in zip(self._agents, grants.tolist(), strict=True)
         }
-        self._request("POST", "/grants", {"grants": by_agent})
-
-    def _request(self, method: str, path: str, body: Any = None) -> Any:
-        """Send a request, and return the parsed response body if the method is GET.
-
-        Raise `PlantError` if the response's status is not 2xx.
-        """
-        with closing(self._client):  # an open connection would block a single-threaded service
-            response = self._client.request(method, path, body, plant_token())
-        if not 200 <= response.status < 300:
-            hint = ". Check PLANT_TOKEN" if response.status in (401, 403) else ""
-            raise PlantError(
-                f"{response.url}: the request failed with {response.status} {response.reason}{hint}"
-            )
-        # Any reply acknowledges grants, except HTML, which indicates a login page or the wrong service.
-        return response.json() if method == "GET" or response.body.lstrip().startswith(b"<") else None
+        request_json(self._client, "POST", "/grants", {"grants": by_agent})
 
     def _parse_price(self, value: Any) -> np.ndarray | None:
         """Return the price (R,) that the service reported, or None if it reported no price.

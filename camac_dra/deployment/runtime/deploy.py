@@ -106,7 +106,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     """
     if config.environment.factory is not None:
         return _deploy_third_party(config, request, say)
-    _check_shadow(config, request.options.shadow)
+    _check_simulated_shop(config, request)
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
@@ -179,10 +179,10 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     steps = request.steps or problem.max_episode_length
     failure = None
     with ExitStack() as stack:
-        _join_cluster(config, request, stack, say)
+        join_cluster(config, request, stack, say)
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
         stack.callback(plant.close)
-        policy = _load_agents(config, request, problem, plant.env)
+        policy = load_agents(config, request, problem, plant.env)
         for note in action_mode_notes(policy.action_mode):
             say(note)
         say(describe_plant(plant, request.plant, options.interval, shadow=False))
@@ -251,8 +251,15 @@ def _deployed_problem(config: Config) -> EnvironmentConfig:
     return fit_to_data(problem)
 
 
-def _check_shadow(config: Config, shadow: bool) -> None:
-    if shadow and dynamics_class(config.environment).makes_schedules:
+def _check_simulated_shop(config: Config, request: Request) -> None:
+    if not dynamics_class(config.environment).makes_schedules:
+        return
+    if ":" in (request.plant or ""):
+        raise CapabilityError(
+            "plant: a running shop takes starts, and not grants. Dispatch it with "
+            "camac_dra.deployment.running_shop.deploy_shop"
+        )
+    if request.options.shadow:
         raise CapabilityError(
             "--shadow: would discard the bids, so the schedule would not be the policy's. Omit it: without "
             "--plant, no real system is changed"
@@ -272,7 +279,7 @@ def _connect(
     Any error from closing the plant is appended to ``failures``.
     """
     options = request.options
-    _join_cluster(config, request, stack, say)
+    join_cluster(config, request, stack, say)
     plant = open_plant(
         request.plant,
         _deployed_problem(config),
@@ -289,7 +296,7 @@ def _connect(
     return plant
 
 
-def _join_cluster(config: Config, request: Request, stack: ExitStack, say: Callable[[str], None]) -> None:
+def join_cluster(config: Config, request: Request, stack: ExitStack, say: Callable[[str], None]) -> None:
     """Connect to the request's cluster, if any, and lock the plant before a second deployment touches it."""
     if request.address is not None:
         stack.enter_context(ray_session(1, request.address, configs=[config], say=say))
@@ -319,7 +326,7 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
     """
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
-    policy = _load_agents(config, request, _deployed_problem(config))
+    policy = load_agents(config, request, _deployed_problem(config))
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type
@@ -336,9 +343,10 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
     return policy
 
 
-def _load_agents(
+def load_agents(
     config: Config, request: Request, problem: EnvironmentConfig, env: ThirdPartyEnvironment | None = None
 ) -> JointPolicy:
+    """Load the request's checkpoint for ``problem``, with its action mode and seed."""
     assert request.checkpoint is not None
     policy = load_policy_for(request.checkpoint, problem, trust=request.trust or config, env=env)
     policy.action_mode = request.action_mode or policy.action_mode

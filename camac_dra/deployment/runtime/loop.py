@@ -192,16 +192,19 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             else:
                 self._cut = target
 
-    def _ask_agents(self, state: Any) -> dict[int, AgentAnswer]:
-        """Send each idle process ``state.of`` its agents; return the answers that arrive in time."""
-        seconds = _AGENTS_TIME_SHARE * self._timeout
+    def _ask_agents(
+        self, state: Any, processes: Sequence[int] | None = None, timeout: float | None = None
+    ) -> dict[int, AgentAnswer]:
+        """Send idle ``processes``, by default all, ``state.of`` their agents; return the timely answers."""
+        timeout = self._timeout if timeout is None else timeout
+        seconds = _AGENTS_TIME_SHARE * timeout
         members = self._members
         gone = frozenset(self._agents[agent] for process in self.fleet.dead for agent in members[process])
         inputs = {
             process: DecisionInputs(state.of(members[process]), seconds, gone, self._cut, self._episode_start)
-            for process in self.fleet.idle
+            for process in (self.fleet.idle if processes is None else processes)
         }
-        return self.fleet.request_decisions(inputs, self._timeout)
+        return self.fleet.request_decisions(inputs, timeout)
 
     def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:
         """Report a decision's metrics, together with those of the processes, the bus and online learning."""

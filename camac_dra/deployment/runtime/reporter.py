@@ -10,6 +10,8 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter
 
 REWARD = "environment/reward"  # the tag of a step's total reward in a third-party environment
+OPEN_ORDERS = "shop/open_orders"  # the tag of their number in a running shop
+_PLOTTED = ("granted/", "applied/", REWARD, OPEN_ORDERS)
 _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
 
 
@@ -17,7 +19,7 @@ class Reporter:
     """Logs each decision's metrics for TensorBoard and the HTML report, and prints progress periodically.
 
     Attributes:
-        figures: the amounts granted, or the rewards, in the latest decisions. The HTML report plots them.
+        figures: the amounts granted, rewards or open orders of the latest decisions, for the HTML report.
     """
 
     def __init__(
@@ -36,9 +38,7 @@ class Reporter:
 
     def __call__(self, step: int, metrics: dict[str, float]) -> None:
         """Take the metrics of one decision, keyed by TensorBoard tag."""
-        self.figures.append(
-            {tag: metrics[tag] for tag in metrics if tag.startswith(("granted/", "applied/", REWARD))}
-        )
+        self.figures.append({tag: metrics[tag] for tag in metrics if tag.startswith(_PLOTTED)})
         if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
             self._last_line = time.monotonic()
             self._say(f"{step + 1}{self._of_total} decisions: {self._format_progress(metrics)}")
@@ -49,5 +49,7 @@ class Reporter:
         if self._learning is not None:
             return f"{self._learning.accepted:,} of {self._learning.updates:,} updates accepted"
         milliseconds = 1000.0 * metrics["decision/latency"]
+        if OPEN_ORDERS in metrics:
+            return f"{metrics[OPEN_ORDERS]:,.0f} open orders, latency {milliseconds:.0f} ms"
         reward = metrics[REWARD if REWARD in metrics else "allocation/reward"]
         return f"reward {reward:.4g}, latency {milliseconds:.0f} ms"

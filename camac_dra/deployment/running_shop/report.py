@@ -1,0 +1,57 @@
+"""The summary and the report of a deployment in a running shop."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from camac_dra.deployment.runtime.report import Deployed
+from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
+from camac_dra.deployment.runtime.runtime_telemetry import RuntimeSummary, runtime_lines
+from camac_dra.utils.reporting.page import Curves, Finding, Line, Page, PageSection
+
+
+@dataclass(frozen=True)
+class ShopSummary(RuntimeSummary):
+    """Aggregate metrics of a deployment. Its ``fallbacks`` count the bids that were left to the rule."""
+
+    shadow: bool
+    starts: int  # advised; one that the shop ignored counts each time
+    auctions: int
+    malformed_states: int
+    open_orders: int  # in the last valid state
+
+
+@dataclass(frozen=True)
+class ShopDeployed(Deployed):
+    """The result of a deployment in a running shop."""
+
+    summary: ShopSummary  # type: ignore[assignment]
+
+    def _lines(self) -> dict[str, str]:
+        summary = self.summary
+        verb = "proposed, but not sent" if summary.shadow else "advised"
+        results = {
+            "Starts": f"{summary.starts:,} {verb}; auctions: {summary.auctions:,}",
+            "Open orders": f"{summary.open_orders:,} at the end",
+        }
+        if summary.malformed_states:
+            results["Malformed"] = f"{summary.malformed_states:,} of the states"
+        return runtime_lines(summary, results)
+
+    def page(self, title: str, again: str, configuration: str) -> Page:
+        """Return the deployment's HTML report; see `Deployed.page`."""
+        summary = self.summary
+        line = Line("open orders", [row[OPEN_ORDERS] for row in self.figures])
+        sections = [
+            PageSection("Open orders", curves=Curves("open", "The open orders at each decision.", [line])),
+            PageSection("All metrics", table=self.metrics_table()),
+        ]
+        finding = Finding(
+            self._subject(title),
+            [f"The deployment made {summary.decisions:,} decisions."],
+            "Nothing was sent to the shop." if summary.shadow else "The starts were sent to the shop.",
+            self._cautions("bids"),
+            [self._latency_fact(), (f"{summary.starts:,}", "starts advised")],
+            sections,
+        )
+        return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)
