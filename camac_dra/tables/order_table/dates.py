@@ -127,7 +127,8 @@ def _with_instants(table: OrderTable, seconds: pd.Series) -> tuple[pd.DataFrame,
     stated = offsets.dropna()
     of_cells = zone = parse_zone(table.options.time_zone) if table.options.time_zone else None
     if zone is None and len(stated):
-        table.warn(f"Dates without a time zone, time 0 included, are in that of {shown(stated.index[0])}.")
+        time_0 = "" if table.options.now in stated.index else ", time 0 included,"
+        table.warn(f"Dates without a time zone{time_0} are in that of {shown(stated.index[0])}.")
         of_cells = offset_zone(stated.iloc[0])
         zone = offset_zone(stated.to_dict().get(table.options.now, stated.iloc[0]))
     clock = seconds.to_numpy()
