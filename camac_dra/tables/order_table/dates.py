@@ -127,10 +127,11 @@ def _with_instants(table: OrderTable, seconds: pd.Series) -> tuple[pd.DataFrame,
     stated = offsets.dropna()
     of_cells = zone = parse_zone(table.options.time_zone) if table.options.time_zone else None
     if zone is None and len(stated):
-        time_0 = "" if table.options.now in stated.index else ", time 0 included,"
+        of_now = stated[stated.index == table.options.now]
+        time_0 = "" if len(of_now) else ", time 0 included,"
         table.warn(f"Dates without a time zone{time_0} are in that of {shown(stated.index[0])}.")
         of_cells = offset_zone(stated.iloc[0])
-        zone = offset_zone(stated.to_dict().get(table.options.now, stated.iloc[0]))
+        zone = offset_zone(of_now.iloc[0]) if len(of_now) else of_cells
     clock = seconds.to_numpy()
     moments = instants(clock, of_cells)
     if len(stated):
