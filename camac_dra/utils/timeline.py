@@ -50,8 +50,13 @@ class Timeline:
 
     origin: float  # the instant of time 0, which may be in a break
     unit: float  # the length of the unit of time, in seconds
-    zone: tzinfo | None = None
+    time_zone: str | None = None  # such as "Europe/Berlin" or "UTC+01:00"; text, so that it fits into JSON
     calendar: Calendar | None = None  # None if machines work around the clock
+
+    @property
+    def zone(self) -> tzinfo | None:
+        """The time zone, if one is known."""
+        return pd.Timestamp(0, tz=self.time_zone).tzinfo
 
     @property
     def has_breaks(self) -> bool:

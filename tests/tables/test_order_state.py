@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
@@ -165,6 +167,15 @@ def test_the_offset_of_now_is_that_of_the_hours():
     assert shop.due.tolist() == [2]
     assert shop.timeline.dates(np.array([1.0]))[0].isoformat() == "2024-04-02T06:00:00+02:00"
     assert "pass --time_zone" in notes
+
+
+@pytest.mark.parametrize(
+    ("zone", "offset"), [("UTC-3:30", "-0330"), ("UTC", "+0000"), ("Asia/Tokyo", "+0900")]
+)
+def test_a_timeline_is_plain_data(zone, offset):
+    timeline = read(STATE, now=NOW, hours=WEEK, time_zone=zone).timeline
+    assert f"{timeline.dates(np.zeros(1))[0]:%H:%M%z}" == f"08:00{offset}"
+    assert json.loads(json.dumps(asdict(timeline)))["origin"] == timeline.origin  # for the baselines' cache
 
 
 def test_now_dates_a_table_without_dates():

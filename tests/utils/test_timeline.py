@@ -13,7 +13,7 @@ import pytest
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.timeline import DAY, Calendar, Timeline
 
-BERLIN = ZoneInfo("Europe/Berlin")
+BERLIN = "Europe/Berlin"
 NIGHTS = Calendar(tuple((day, 22 * 3600, 30 * 3600) for day in range(7)))
 WEEKDAYS = Calendar(tuple((day, 6 * 3600, 22 * 3600) for day in range(5)))
 CLOCK_CHANGES = [
@@ -27,7 +27,7 @@ CLOCK_CHANGES = [
 ]
 
 
-def timeline_at(now: str, calendar: Calendar | None, zone: ZoneInfo | None = None) -> Timeline:
+def timeline_at(now: str, calendar: Calendar | None, zone: str | None = None) -> Timeline:
     return Timeline(pd.Timestamp(now, tz=zone).timestamp(), 3600.0, zone, calendar)
 
 
@@ -62,7 +62,7 @@ def test_working_time_equals_a_count_of_minutes(name, day):
                         works |= (start <= clock - today * DAY) & (clock - today * DAY < end)
         now = rng.randrange(len(minutes))
         counted = np.cumsum(works) - works - works[:now].sum()
-        timeline = Timeline(float(minutes[now]), 60.0, zone, calendar)
+        timeline = Timeline(float(minutes[now]), 60.0, name, calendar)
         np.testing.assert_array_equal(timeline.times(dates), counted)
         assert (timeline.dates(counted[works]) == dates[works]).all()
         assert (timeline.dates(counted[works] + 1, ends=True) == dates[works] + pd.Timedelta("1min")).all()

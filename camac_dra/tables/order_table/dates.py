@@ -108,7 +108,8 @@ def read_dates(
     dates = {role: column["instant"].to_numpy() for role, column in cells.items()}
     _refuse_old_dates(table, clock, np.nanmedian(clock["release"]) if now is None else parsed["clock"][now])
     start = np.nanmin(dates["release"]) if now is None else parsed["instant"][now]
-    timeline = Timeline(float(start), float(unit), zone, parse_calendar(options.hours, options.holidays))
+    calendar = parse_calendar(options.hours, options.holidays)
+    timeline = Timeline(float(start), float(unit), None if zone is None else str(zone), calendar)
     table.warn(_describe_timeline(timeline, options))
     if "due" in dates:
         is_day = _is_day(texts["due"])
