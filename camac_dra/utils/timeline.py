@@ -16,6 +16,8 @@ import pandas as pd
 
 from camac_dra.utils.errors import TraceError
 
+Zone = tzinfo | str  # or its name, such as "Europe/Berlin" or "UTC+01:00"
+
 DAY = 86_400  # seconds
 _THURSDAY = 3  # the weekday of 1970-01-01
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -30,7 +32,7 @@ class Calendar:
     shifts: tuple[tuple[int, int, int], ...]  # weekday from 0; start and end in seconds from its 00:00
     holidays: tuple[tuple[int, int], ...] = ()  # the first and last day without shifts, counted from 1970
 
-    def spans(self, first: float, last: float, zone: tzinfo | None) -> tuple[np.ndarray, np.ndarray]:
+    def spans(self, first: float, last: float, zone: Zone | None) -> tuple[np.ndarray, np.ndarray]:
         """Return the starts and ends (S,) of disjoint, sorted spans with all work between two instants."""
         days = np.arange(int(first // DAY) - 3, int(last // DAY) + 3)
         is_open = np.ones(len(days), bool)
@@ -50,13 +52,8 @@ class Timeline:
 
     origin: float  # the instant of time 0, which may be in a break
     unit: float  # the length of the unit of time, in seconds
-    time_zone: str | None = None  # such as "Europe/Berlin" or "UTC+01:00"; text, so that it fits into JSON
+    zone: Zone | None = None  # the reader gives a name, since cached shops are written as JSON
     calendar: Calendar | None = None  # None if machines work around the clock
-
-    @property
-    def zone(self) -> tzinfo | None:
-        """The time zone, if one is known."""
-        return pd.Timestamp(0, tz=self.time_zone).tzinfo
 
     @property
     def has_breaks(self) -> bool:
@@ -117,7 +114,7 @@ class Timeline:
         )
 
 
-def instants(clock: np.ndarray, zone: tzinfo | None) -> np.ndarray:
+def instants(clock: np.ndarray, zone: Zone | None) -> np.ndarray:
     """Return the instants (T,) at which a zone's clock first reaches the clock times (T,), which may be NaN.
 
     So a repeated time means its first occurrence, and a skipped time means the moment of the clock change.
@@ -129,7 +126,7 @@ def instants(clock: np.ndarray, zone: tzinfo | None) -> np.ndarray:
     return np.maximum(clock - offsets[passed], np.append(-np.inf, changes)[passed])
 
 
-def clock_times(moments: np.ndarray, zone: tzinfo | None) -> np.ndarray:
+def clock_times(moments: np.ndarray, zone: Zone | None) -> np.ndarray:
     """Return a zone's clock times (T,) at the instants (T,)."""
     if zone is None:
         return moments
@@ -137,12 +134,14 @@ def clock_times(moments: np.ndarray, zone: tzinfo | None) -> np.ndarray:
     return moments + offsets[changes.searchsorted(moments, "right")]
 
 
-def _clock_changes(zone: tzinfo, moments: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _clock_changes(zone: Zone, moments: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the instants (C,) of the changes around ``moments``, and the UTC offsets (C + 1,)."""
+
+    rules = pd.Timestamp(0, tz=zone).tzinfo
 
     def offset_at(moment: int) -> float:
         return (
-            (_EPOCH + timedelta(seconds=moment)).astimezone(zone).utcoffset() or timedelta()
+            (_EPOCH + timedelta(seconds=moment)).astimezone(rules).utcoffset() or timedelta()
         ).total_seconds()
 
     known = moments[np.isfinite(moments)]
