@@ -136,7 +136,6 @@ def clock_times(moments: np.ndarray, zone: Zone | None) -> np.ndarray:
 
 def _clock_changes(zone: Zone, moments: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the instants (C,) of the changes around ``moments``, and the UTC offsets (C + 1,)."""
-
     rules = pd.Timestamp(0, tz=zone).tzinfo
 
     def offset_at(moment: int) -> float:
