@@ -80,6 +80,7 @@ def test_late_orders_come_worst_first_and_each_machine_lists_its_work_in_sequenc
         "c 1 1 h 2 h ash 20 h a 2 2 h 6 h 1 h oak 5.5 h 0.5 h",
         "a already running 1 0 h 2 h oak 5.5 h 0.5 h b 1 2 h 16 h 1 h ash 12 h 4 h",
     ]
+    assert 'Order b is late by <span class="figure">4 h</span>' in page
     assert "Not shown: 1 machine without work." in page
     assert page.index("A gain.") < page.index("<figure>") < page.rindex("</table>") < page.index("A note.")
     assert not re.search(r"9999|\.\d{6}", page)

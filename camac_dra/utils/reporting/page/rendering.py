@@ -62,9 +62,11 @@ def _allow_line_breaks(name: str) -> Markup:
     return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _MAX_UNWRAPPED_NAME else text)
 
 
-def _keep_units_attached(text: str) -> Markup:
-    """Escape ``text`` for HTML, and prevent line breaks inside percentages such as ``12 %``."""
-    return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
+def _keep_units_attached(text: str, units: str = "%") -> Markup:
+    """Escape ``text`` for HTML, and prevent line breaks between a number and the pattern ``units``."""
+    return Markup(
+        re.sub(rf"-?[\d.,]*\d (?:{units})", r'<span class="figure">\g<0></span>', str(escape(text)))
+    )
 
 
 def choose_ticks(low: float, high: float) -> list[float]:
