@@ -10,6 +10,8 @@ diverged or a check failed, and 2 for bad input. After a signal, a checkpoint is
 
 from __future__ import annotations
 
+import atexit
+import gc
 import os
 import signal
 import sys
@@ -74,6 +76,9 @@ def command() -> int:
     """Run the ``camac-dra`` console script, with the current folder on the import path."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path.insert(0, os.getcwd())
+    if sys.argv[1:2] == ["schedule"]:  # scanning the libraries' objects would take a third of its time
+        gc.disable()
+        atexit.register(gc.freeze)
     return main(sys.argv[1:]) if sys.argv[1:] else run_command(run_main_job)
 
 

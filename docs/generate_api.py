@@ -20,8 +20,9 @@ PAGES = {
     "training": ("training",),
     "rllib": ("rllib",),
     "coordination": ("coordination", "coordination.agreement"),
-    "plants": ("deployment.plants", "deployment.plants.kubernetes"),
+    "plants": ("deployment.plants", "deployment.plants.kubernetes", "deployment.running_shop"),
     "planning": ("planning", "tables"),
+    "scheduling": ("scheduling",),
     "utils": ("utils", "utils.schema"),
 }
 """The packages on each page. A page documents every name in their ``__all__``."""

@@ -54,7 +54,7 @@ def orders(tmp_path):
 def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
     run, screen = trained
     expected = (
-        "first 4 of 80 shops.*gap to best known.*Verdict: .*loss against tabu.*decisions by.*Next, .*--data"
+        "first 4 of 80 shops.*gap to best known.*Verdict: .*loss against tabu.*decisions by.*Next, .*--output"
     )
     assert re.search(expected, screen)
     stored = json.loads((run / "comparison.json").read_text())
@@ -132,8 +132,12 @@ def test_the_manuals_orders_are_done_when_the_longer_one_is(trained, ray_cluster
     assert Recipe("README.md", "Your own problem").commands[:1] == recipe.commands[:1]
     monkeypatch.chdir(tmp_path)
     (tmp_path / "orders.csv").write_text(recipe.block("csv"))
-    for words, policy in zip(recipe.commands, ("mwkr", "trained", "tabu"), strict=True):
-        command(*(trained[0] if word == "runs/NAME" else word for word in words))
+    plan, *others = (
+        [trained[0] if word == "runs/NAME" else word for word in each] for each in recipe.commands
+    )
+    assert "All orders are done at 42." in command(*plan)
+    for words, policy in zip(others, ("mwkr", "trained", "tabu"), strict=True):
+        command(*words)
         makespans = checked_makespans(tmp_path / "orders.csv", tmp_path / "schedule.csv")
         assert list(makespans[policy].values()) == [12 + 30]
 

@@ -184,7 +184,7 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done[:5] == ["--config", "deploy", "evaluate", "evaluate", "--config"]
+    assert done[:5] == ["--config", "deploy", "schedule", "schedule", "--config"]
     assert done[5:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
     assert next(Path("runs").glob("*/report.html")).exists()
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import numpy as np
 import torch
 
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.distributions import ScoreHead
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.scheduling.passes import Agents
@@ -18,7 +20,11 @@ def load_agents(checkpoint: StrPath, *, trust: bool = False) -> Agents:
     Raises:
         CheckpointError: the checkpoint is unreadable or untrusted, or its agents do not bid for machines.
     """
-    policy = load_policy(checkpoint, trust=trust)
+    return agents_of(load_policy(find_checkpoint(checkpoint, prefer_best=True), trust=trust), checkpoint)
+
+
+def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
+    """Return the agents of a policy that was loaded from ``checkpoint``; see `load_agents`."""
     actor = policy.actors[0].eval()
     kind = "" if policy.config is None else policy.config.environment.dynamics.kind
     if kind not in ("job_shop", "order_book") or not isinstance(actor.head, ScoreHead):

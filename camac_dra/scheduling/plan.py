@@ -97,7 +97,7 @@ class Plan:
 
     def page(self) -> str:
         """Return a self-contained HTML page with the Gantt chart, and a printable list per machine."""
-        return plan_page(self.schedule, self.schedule.shop.name, self.summary(), self.notes)
+        return plan_page(self.schedule, f"Plan for {self.schedule.shop.name}", self.summary(), self.notes)
 
     def write(self, path: StrPath) -> Path:
         """Write the `table` as CSV and the `page` beside it, both or neither, and return the page's path.

@@ -13,16 +13,18 @@ from typing import NamedTuple
 import numpy as np
 
 from camac_dra.environment.scenarios.job_shop.events import options_table
-from camac_dra.environment.scenarios.job_shop.order_book.annealing import ENTRY, Margins, Situation, anneal
+from camac_dra.environment.scenarios.job_shop.order_book.annealing import (
+    ENTRY,
+    TIE_BREAKERS,
+    Situation,
+    anneal,
+    first_temperature,
+)
 from camac_dra.environment.scenarios.job_shop.tabu_search import shift_left, tabu_search
 from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 
 _MOVES_PER_OPERATION = 2_000
 _MAX_VISITS = 4e8  # a move visits every operation, so a large shop gets fewer
-_FULL_HEAT_MOVES = 50  # per operation; fewer could not undo the disorder of the full temperature
-_TARDINESS_TEMPERATURE = 0.6  # in mean operation times
-_MAKESPAN_TEMPERATURE = 0.08
-_TIE_BREAKERS = Margins(flow_time=0.01, machine_time=0.02, stretch=1.0)
 
 
 class _State(NamedTuple):
@@ -42,7 +44,7 @@ def retimed(schedule: Schedule) -> Schedule:
     return _schedule(schedule.shop, _sequence(schedule))
 
 
-def has_tabu_search(shop: Shop) -> bool:
+def _is_plain(shop: Shop) -> bool:
     """Return whether a shop is a plain job shop, apart from its releases and its present state."""
     has_setups = shop.setup is not None and shop.setup.any()
     return shop.due is None and len(shop.first_option) == len(shop.time) and not has_setups
@@ -55,7 +57,7 @@ def improved(start: Schedule, effort: float, seed: int = 0) -> Schedule:
     if not len(waiting):
         return start
     moves = math.ceil(effort * min(_MOVES_PER_OPERATION * len(waiting), _MAX_VISITS / len(waiting)))
-    search = _tabu_search if has_tabu_search(shop) else _anneal
+    search = _tabu_search if _is_plain(shop) else _anneal
     waiting = search(shop, waiting, _simulate(shop, running)[1], moves, seed)
     return min(start, _schedule(shop, np.append(running, waiting)), key=cost)
 
@@ -112,11 +114,7 @@ def _anneal(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: i
         has_due_dates=shop.due is not None,
         **state._asdict(),
     )
-    heat = _MAKESPAN_TEMPERATURE if shop.due is None else _TARDINESS_TEMPERATURE
-    heat *= (
-        min(moves / len(plan) / _FULL_HEAT_MOVES, 1.0)
-        * situation.options["load"].sum()
-        / len(shop.first_option)
-    )
-    anneal(plan, situation, _TIE_BREAKERS, moves, heat, np.random.default_rng(seed))
+    mean_time = situation.options["load"].sum() / len(shop.first_option)
+    temperature = mean_time * first_temperature(situation, moves / len(plan))
+    anneal(plan, situation, TIE_BREAKERS, moves, temperature, np.random.default_rng(seed))
     return plan["option"].astype(np.int64)

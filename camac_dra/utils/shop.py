@@ -181,8 +181,7 @@ class Schedule:
     @property
     def gap(self) -> float:
         """The makespan's relative excess over `Shop.reference`."""
-        origin = self.shop.gap_origin
-        return (self.makespan - origin) / (self.shop.reference - origin) - 1.0
+        return float(gap(self.makespan, self.shop.reference, self.shop.gap_origin))
 
     @property
     def completion(self) -> np.ndarray:
@@ -213,6 +212,14 @@ class Schedule:
         if self.shop.due is None:
             return f"is done at {self.makespan:.10g}"
         return f"has {self.outcome()['late orders']} orders late"
+
+
+def gap(
+    makespan: np.ndarray | float, reference: np.ndarray | float, origin: np.ndarray | float
+) -> np.ndarray:
+    """Return the relative excess over ``reference``, counted from ``origin``, or 0 if no work is left."""
+    span = np.asarray(reference - origin, float)
+    return np.divide(makespan - origin, span, out=np.ones_like(span), where=span > 0.0) - 1.0
 
 
 def tardiness(completion: np.ndarray, due: np.ndarray | float) -> np.ndarray:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import json
 import os
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -21,6 +22,7 @@ import torch
 from camac_dra.utils.file_handler import atomic_write_text
 
 Result = dict[str, Any]
+QUICK = {"training.num_episodes": 16, "training.total_envs": 16, "training.evaluation_episodes": 2}
 
 
 def run_command(*arguments: object) -> Result:
@@ -68,6 +70,18 @@ class Resumable:
         if not file.exists():
             atomic_write_text(file, json.dumps(measure()))
         return json.loads(file.read_text())
+
+    def train(self, label: str, seed: int, *arguments: object) -> tuple[Path, Result]:
+        """Run a whole training command, and return the run's folder and its cost."""
+        run = self.output / f"{label}_{seed}"
+        settings = {"training.output_dir": self.output, "training.name": run.name, "training.seed": seed}
+        settings |= QUICK if self.quick else {}
+
+        def measure() -> Result:
+            shutil.rmtree(run, ignore_errors=True)  # the time of an interrupted run is unknown
+            return run_command(*arguments, *(f"--{name}={value}" for name, value in settings.items()))
+
+        return run, self.stored(f"cost_{run.name}", measure)
 
 
 def argument_parser(docstring: str | None, name: str) -> argparse.ArgumentParser:

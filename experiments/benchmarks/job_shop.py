@@ -62,7 +62,7 @@ def gaps(results: list[Result]) -> np.ndarray:
 class Benchmark(Resumable):
     """The measurements. Each of the `PARTS` is a method that yields lines of results."""
 
-    def train(self, size: str, seed: int) -> tuple[Path, Result]:
+    def train_size(self, size: str, seed: int) -> tuple[Path, Result]:
         """Run ``make train``'s command or the full training, and return the run's folder and its cost."""
         run = self.output / f"{size}_{seed}"
 
@@ -88,9 +88,9 @@ class Benchmark(Resumable):
         if seed is None:
             policy = make_heuristic(name, config)
         elif name == "untrained":
-            policy = with_starting_weights(load_policy(self.train("default", seed)[0]))
+            policy = with_starting_weights(load_policy(self.train_size("default", seed)[0]))
         else:
-            policy = load_policy(self.train(name, seed)[0])
+            policy = load_policy(self.train_size(name, seed)[0])
         evaluate(policy, config, 1, 0)  # loads the compiled loops
         problem = config.environment.with_value("dynamics.options", {"orders": str(orders), "sigma": sigma})
         started = time.process_time()
@@ -114,18 +114,18 @@ class Benchmark(Resumable):
 
     def taillard(self) -> Iterator[str]:
         """Compare the agents of ``make train`` with all baselines, by size of shop."""
-        yield from (f"seed {seed}: {cost(self.train('default', seed)[1])}" for seed in self.seeds)
+        yield from (f"seed {seed}: {cost(self.train_size('default', seed)[1])}" for seed in self.seeds)
         yield from map(self._row, ("untrained", "random", *RULES, "default", "tabu"))
         yield target("the worst seed's gap", gaps(self.play("default")).mean(axis=1).max(), 8.0)
         yield target("tabu search's gap", gaps(self.play("tabu")).mean(), 2.0)
-        yield target("MB", max(self.train("default", seed)[1]["MB"] for seed in self.seeds), 3000)
+        yield target("MB", max(self.train_size("default", seed)[1]["MB"] for seed in self.seeds), 3000)
 
     def full(self) -> Iterator[str]:
         """Train and test ``--size full``."""
-        yield from (f"seed {seed}: {cost(self.train('full', seed)[1])}" for seed in self.seeds)
+        yield from (f"seed {seed}: {cost(self.train_size('full', seed)[1])}" for seed in self.seeds)
         yield self._row("full")
         yield target("the mean gap", gaps(self.play("full")).mean(), 7.0)
-        yield target("CPU s", max(self.train("full", seed)[1]["CPU s"] for seed in self.seeds), 1200)
+        yield target("CPU s", max(self.train_size("full", seed)[1]["CPU s"] for seed in self.seeds), 1200)
 
     def uncertain(self) -> Iterator[str]:
         """Compare on the same random times. Intervals are paired over shops; seeds are averaged."""
@@ -164,7 +164,7 @@ class Benchmark(Resumable):
 
     def large(self) -> Iterator[str]:
         """Schedule one random shop with 20 machines, alone and by ``evaluate`` with all baselines."""
-        run = self.train("default", self.seeds[0])[0]
+        run = self.train_size("default", self.seeds[0])[0]
         for count, limit in ((10, 2.0),) if self.quick else ((100, 2.0), (1000, 180.0)):
             rng = np.random.default_rng(count)
             rows = (f"{j},m{m},{rng.integers(1, 100)}\n" for j in range(count) for m in rng.permutation(20))
@@ -182,7 +182,7 @@ class Benchmark(Resumable):
         """Compare the actors' schedule with the evaluation's, and kill processes during another."""
         self.play("default")
         for seed in self.seeds:
-            run = self.train("default", seed)[0]
+            run = self.train_size("default", seed)[0]
             files = run / "deployed/schedule.csv", self.output / f"schedules/taillard_default_{seed}_0.0.csv"
             actors, evaluation = (
                 [row | {"policy": ""} for row in read_rows(file) if row["instance"] == "ta01"]

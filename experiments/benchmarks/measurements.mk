@@ -15,16 +15,19 @@ HOLDING_LOGS ?=
 PRICES ?=
 # A folder with the factories' orders and the flexible shops for `order_book`; see docs/order_book_results.md.
 ORDER_BOOKS ?=
+# An interpreter that has PyJobShop adds CP-SAT to `schedule`; see docs/schedule.md.
+PYJOBSHOP ?=
 # An interpreter that has BenchMARL adds its MAPPO to `third_party`; see docs/benchmarks.md.
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
 shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := job_shop order_book third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
+alone := job_shop order_book schedule third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live running_shop year_wide year_long messaging overhead sizes chaos cluster scaling many_workers days miscounts eviction namespaces cgroups
 
 job_shop := job_shop.py --output $(OUT)/job_shop
 order_book := order_book.py --output $(OUT)/order_book $(if $(ORDER_BOOKS),--books "$(ORDER_BOOKS)")
+schedule := schedule.py --output $(OUT)/schedule $(if $(ORDER_BOOKS),--books "$(ORDER_BOOKS)") $(if $(PYJOBSHOP),--cp_sat "$(PYJOBSHOP)")
 prices := prices.py --output $(OUT)/prices $(if $(PRICES),--data "$(PRICES)")
 online_memory := online_learning.py
 market := learning.py --config market --seeds 3
@@ -61,6 +64,7 @@ tables := tables.py
 whole_jobs := whole_jobs.py $(JOB_LOGS)
 holding := holding.py $(if $(HOLDING_LOGS),--logs "$(HOLDING_LOGS)")
 holding_live := holding_live.py
+running_shop := running_shop.py
 plan_price := whole_jobs.py --holding $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py

@@ -8,7 +8,6 @@ so the same command resumes; delete it after a change. Every result comes from a
 
 from __future__ import annotations
 
-import shutil
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ from typing import cast
 import numpy as np
 from _intervals import with_interval
 from _order_tables import table_of, write_stream
-from _resumable import Result, Resumable, argument_parser, cost, main, run_command, target
+from _resumable import QUICK, Result, Resumable, argument_parser, cost, main, run_command, target
 from _schedule_checker import checked_metrics, read_rows
 from scipy import stats
 
@@ -44,7 +43,6 @@ SIGMAS = (0.0, 0.5)
 UNSEEN_SEED = 2_000_000  # the shops of the default evaluation_seed served to choose the settings
 FACTORIES = ("machining", "circuit_boards")
 FLEXIBLE_TARGETS = {"rdata": 8.0, "edata": 11.0, "vdata": 3.5, "brandimarte": None}
-QUICK = {"training.num_episodes": 16, "training.total_envs": 16, "training.evaluation_episodes": 2}
 PARTS = ("random", "factories", "flexible", "history", "large", "workers")
 
 
@@ -99,18 +97,6 @@ class Benchmark(Resumable):
         return with_data(
             build_config(name, settings), str(data) if data else None, settings, trains=name == "own_shop"
         )
-
-    def train(self, label: str, seed: int, *arguments: object) -> tuple[Path, Result]:
-        """Run a whole training command, and return the run's folder and its cost."""
-        run = self.output / f"{label}_{seed}"
-        settings = {"training.output_dir": self.output, "training.name": run.name, "training.seed": seed}
-        settings |= QUICK if self.quick else {}
-
-        def measure() -> Result:
-            shutil.rmtree(run, ignore_errors=True)  # the time of an interrupted run is unknown
-            return run_command(*arguments, *(f"--{name}={value}" for name, value in settings.items()))
-
-        return run, self.stored(f"cost_{run.name}", measure)
 
     def pretrain(self, seed: int) -> tuple[Path, Result]:
         """Run ``--config order_book``."""

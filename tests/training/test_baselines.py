@@ -84,6 +84,19 @@ def test_cached_results_equal_computed_ones(
     assert repr(cached) == repr(computed)
 
 
+def test_cached_schedules_keep_their_calendar(
+    folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (orders := tmp_path / "orders.csv").write_text("order,machine,hours,due\na,saw,9,2024-03-04\nb,saw,2,\n")
+    calendar = {"now": "2024-03-01T08:00", "hours": "Mon-Fri 06:00-14:00", "time_zone": "Europe/Berlin"}
+    config = build_config(
+        "order_book", {"environment.dynamics.options.evaluation": {"orders": str(orders), **calendar}}
+    )
+    computed = run_baselines(config, ["edd"])
+    forbid_computing(monkeypatch)
+    assert plain(run_baselines(config, ["edd"])) == plain(computed)
+
+
 @pytest.mark.parametrize(
     "settings",
     [

@@ -1,8 +1,8 @@
 """The job shop's auctions, in which all idle machines are on offer at once.
 
-The clock runs from one step of auctions to the next. Every step ends an operation or a machine's absence, which
-bounds the number of steps. The floor gains the entry ``bidding`` (B, N): whether an order may bid for its
-next machine. It is all False once the shop is done.
+The clock runs from one step of auctions to the next. Every step ends an operation or a machine's stop,
+which bounds the number of steps. The floor gains the entry ``bidding`` (B, N): whether an order may bid for
+its next machine. It is all False once the shop is done.
 
 Axes: B environments, N orders, M machines.
 """

@@ -39,7 +39,7 @@ class JobShop(ShopScenario):
     num_features = len(FEATURES)
     closing_advice = (
         "Next, schedule your own orders (a table of order,machine,time)",
-        "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
+        "schedule orders.csv --checkpoint RUN --output plan.csv",
     )
 
     @classmethod

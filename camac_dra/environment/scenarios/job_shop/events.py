@@ -113,7 +113,7 @@ def open_floor(
     )
     families = [missing if shop.machine_family is None else shop.machine_family for shop in shops]
     world |= {
-        "mean": np.array([shop.time.mean() for shop in shops]),
+        "mean": np.array([shop.time.mean() or 1.0 for shop in shops]),
         "sigma": np.full(len(shops), sigma, float),
         "release": release,
         "arrivals": release.argsort(axis=1, kind="stable"),

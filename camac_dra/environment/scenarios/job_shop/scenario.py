@@ -15,7 +15,7 @@ from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.shop import Schedule, Shop
+from camac_dra.utils.shop import Schedule, Shop, gap
 
 
 class ShopScenario(Dynamics):
@@ -89,8 +89,7 @@ class ShopScenario(Dynamics):
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, and its relative excess over `Shop.reference`."""
-        origin = world["gap_origin"]
-        return {"makespan": world["clock"], "gap": (world["clock"] - origin) / (world["best"] - origin) - 1.0}
+        return {"makespan": world["clock"], "gap": gap(world["clock"], world["best"], world["gap_origin"])}
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""

@@ -29,6 +29,7 @@ from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shop import Schedule, Shop
+from camac_dra.utils.timeline import Calendar, Timeline
 from camac_dra.utils.upload.local_files import local_copy
 
 FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
@@ -38,7 +39,17 @@ PACKAGE = Path(camac_dra.__file__).parent
 _LIBRARIES = ("numpy", "scipy", "highspy", "pandas", "pyarrow", "networkx", "torch")
 _RECORDS = {
     record.__name__: record
-    for record in (EvaluationResult, Reference, Ledger, CostUnit, ScoreMetric, Schedule, Shop)
+    for record in (
+        EvaluationResult,
+        Reference,
+        Ledger,
+        CostUnit,
+        ScoreMetric,
+        Schedule,
+        Shop,
+        Timeline,
+        Calendar,
+    )
 }
 _FILE_PATTERN = "[0-9a-f]" * 64 + ".json"
 

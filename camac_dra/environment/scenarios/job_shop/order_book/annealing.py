@@ -26,6 +26,9 @@ ENTRY = np.dtype(
     ]
 )
 _COOLING = 0.03  # the last temperature, as a share of the first
+_TARDINESS_TEMPERATURE = 0.6  # in mean operation times
+_MAKESPAN_TEMPERATURE = 0.08
+_FULL_HEAT_MOVES = 50  # per operation of the plan; fewer could not undo the disorder of the full temperature
 _REASSIGN = 0.6  # the probabilities of a move's parts
 _EXPEDITE = 0.1
 _TRADE = 0.3
@@ -55,6 +58,9 @@ class Margins(NamedTuple):
     stretch: float  # the factor on an order's remaining time, when it is compared with its due date
 
 
+TIE_BREAKERS = Margins(flow_time=0.01, machine_time=0.02, stretch=1.0)  # if nothing unforeseen can happen
+
+
 class _Scratch(NamedTuple):
     ready: np.ndarray  # (N,)
     free: np.ndarray  # (M,)
@@ -62,6 +68,12 @@ class _Scratch(NamedTuple):
     moves_order: np.ndarray  # (N,) whether a jump takes an order's further operations along
     moves_machine: np.ndarray  # (M,) the same for a machine's
     entries: Any  # (P,)
+
+
+def first_temperature(situation: Situation, moves_per_operation: float) -> float:
+    """Return the temperature at which a search with this budget should begin, in mean operation times."""
+    full = _TARDINESS_TEMPERATURE if situation.has_due_dates else _MAKESPAN_TEMPERATURE
+    return full * min(moves_per_operation / _FULL_HEAT_MOVES, 1.0)
 
 
 @compiled

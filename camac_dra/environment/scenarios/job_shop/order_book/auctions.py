@@ -64,7 +64,6 @@ def open_book(shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: fl
         "bids": np.zeros((len(shops), num_orders + 1), BID),
         "workloads": np.zeros((len(shops), num_machines), WORKLOAD),
     }
-    world["auction"]["num_started"] = world["begun"].sum(axis=1)
     _open_auctions(Floor.of(world), Book.of(world), is_planned=True)  # so that every episode has a step
     return world
 

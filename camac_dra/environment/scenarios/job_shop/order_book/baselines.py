@@ -14,7 +14,7 @@ import numpy as np
 
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.scenarios.job_shop.order_book.annealing import Margins
+from camac_dra.environment.scenarios.job_shop.order_book.annealing import TIE_BREAKERS, Margins
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Formula, Rule, rule_bids
 from camac_dra.environment.scenarios.job_shop.order_book.replanning import RollingPlan, planned_bids
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
@@ -25,7 +25,6 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _TUNING_SIZE = 800  # operations; unlike the agents, the rules do better after long episodes
-_TIE_BREAKERS = Margins(flow_time=0.01, machine_time=0.02, stretch=1.0)  # if nothing unforeseen can happen
 
 
 class TunedRule(Heuristic):
@@ -128,7 +127,7 @@ class LocalSearch(Heuristic):
         self._plans = []
         for index, shop in enumerate(dynamics.shops):
             has_arrivals = shop.release is not None and shop.release.max() > shop.opening
-            margins = self.margins if has_arrivals or settings.sigma else _TIE_BREAKERS
+            margins = self.margins if has_arrivals or settings.sigma else TIE_BREAKERS
             rule = self._drafters[shop.due is not None].rule
             self._plans.append(RollingPlan(env.state.world, index, rule, margins, settings.search_moves))
 

@@ -50,8 +50,8 @@ class OrderBook(ShopScenario):
     num_features = len(FEATURES)
     has_uneven_returns = True
     closing_advice = (
-        "Next, schedule your own orders (order,machine,time,due); --heuristics none skips the slow rivals",
-        "evaluate --checkpoint RUN --data orders.csv --schedule schedule.csv",
+        "Next, schedule your own orders (order,machine,time,due)",
+        "schedule orders.csv --checkpoint RUN --output plan.csv",
     )
 
     @classmethod
@@ -109,7 +109,7 @@ class OrderBook(ShopScenario):
     def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
         shops, real_times = self.settings.draw(self._file, numbers, rng)
         world = auctions.open_book(shops, real_times, self.settings.sigma)
-        return shops, world | {"num_operations": world["length"].sum(axis=1)}
+        return shops, world | {"num_operations": (world["length"] - world["begun"]).sum(axis=1).clip(1)}
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let the round's bidders request the machine. Ties go to the earliest due date."""

@@ -58,7 +58,7 @@ def _split_by_date(shop: Shop, path: str) -> tuple[Shop, Shop]:
     raise TraceError(
         f"{path}: cannot be divided into an earlier half for training and a later one for the test. That "
         f"needs several instances, or a release or due date with at least {100 * _MIN_HALF:.0f} % of the "
-        "orders on each side. To schedule it without training, use evaluate --checkpoint builtin:order_book"
+        "orders on each side. To plan it without training, use the command schedule"
     )
 
 

@@ -11,7 +11,13 @@ import numpy as np
 
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios.job_shop.events import Floor
-from camac_dra.environment.scenarios.job_shop.order_book.annealing import ENTRY, Margins, Situation, anneal
+from camac_dra.environment.scenarios.job_shop.order_book.annealing import (
+    ENTRY,
+    Margins,
+    Situation,
+    anneal,
+    first_temperature,
+)
 from camac_dra.environment.scenarios.job_shop.order_book.auctions import copied, settle_rounds
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule, play_rule
 from camac_dra.environment.scenarios.job_shop.order_book.survey import Book
@@ -20,9 +26,6 @@ from camac_dra.utils.time_limit import check_time_left
 _FULL_EFFORT_SIZE = 300  # operations; a larger plan gets fewer moves, since each costs more
 _REPAIR_SHARE = 0.5  # of a new operation's moves, for each operation that has started under uncertain times
 _REPAIR_HEAT = 0.3  # the share of the temperature for those moves
-_TARDINESS_TEMPERATURE = 0.6  # in mean operation times
-_MAKESPAN_TEMPERATURE = 0.08
-_FULL_HEAT_MOVES = 50  # per operation of the plan; fewer could not undo the disorder of the full temperature
 
 
 class RollingPlan:
@@ -65,7 +68,6 @@ class RollingPlan:
         orders = np.sort(world["open"][env, : world["num_open"][env]])  # (N,)
         situation = self._situation(world, orders)
         plan = self._entries(self._sequence[~world["chosen"][env, self._sequence]], orders)
-        heat = _TARDINESS_TEMPERATURE if situation.has_due_dates else _MAKESPAN_TEMPERATURE
         if has_arrivals:
             draft = self._entries(self._rule_sequence(world), orders)
             effort = len(draft) - len(plan)
@@ -75,9 +77,8 @@ class RollingPlan:
             )
         else:
             effort = _REPAIR_SHARE * (auction["num_started"] - self._num_started)
-            heat *= _REPAIR_HEAT
         moves = int(self._moves * effort * min(_FULL_EFFORT_SIZE / len(plan), 1.0))
-        heat *= min(moves / len(plan) / _FULL_HEAT_MOVES, 1.0)
+        heat = first_temperature(situation, moves / len(plan)) * (1.0 if has_arrivals else _REPAIR_HEAT)
         anneal(plan, situation, self._margins, moves, heat * auction["unit"], self._rng)
         self._set_sequence(world, plan["option"].astype(np.int64))
         self._num_released, self._num_started = world["num_released"][env], auction["num_started"]
