@@ -14,7 +14,7 @@ import json
 import math
 import random
 import time
-from collections.abc import Iterator
+from collections.abc import Generator
 from contextlib import suppress
 from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -171,7 +171,7 @@ class SimPyShop:
         while env.peek() <= until:
             env.step()
 
-    def _arrive(self, orders: list[Order]) -> Iterator[simpy.Event]:
+    def _arrive(self, orders: list[Order]) -> Generator[simpy.Event, Any, None]:
         for order in orders:
             yield self.env.timeout(max(order.release - self.env.now, 0))
             yield self._room.get(1)
@@ -183,7 +183,7 @@ class SimPyShop:
             if self._rng.random() < self._faults:
                 self._stop(self._rng.choice(list(self.machines.values())), self._rng.randint(5, 40))
 
-    def _work(self, order: Order, step: int, machine: Machine) -> Iterator[simpy.Event]:
+    def _work(self, order: Order, step: int, machine: Machine) -> Generator[simpy.Event, Any, None]:
         while self.env.now < machine.end:  # a stop moves the end
             yield self.env.timeout(machine.end - self.env.now)
         machine.order = order.machine = None
@@ -192,7 +192,7 @@ class SimPyShop:
             self.tardiness += order.weight * max(self.env.now - order.due, 0)
             self._close(order)
 
-    def _cancel(self, order: Order) -> Iterator[simpy.Event]:
+    def _cancel(self, order: Order) -> Generator[simpy.Event, Any, None]:
         yield self.env.timeout(self._rng.randint(1, 30))
         if order.number in self.open and order.machine is None:
             self._close(order)

@@ -27,8 +27,8 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.config.config_loader import build_config
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-from experiments.simpy_shop import SimPyShop, make_server, random_orders
+sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
+from simpy_shop import SimPyShop, make_server, random_orders
 
 MIB = 2**20
 TOLERANCE = 0.01  # of the tardiness
@@ -95,7 +95,7 @@ def measure_long_run(count: int, max_open: int) -> dict[str, Any]:
 
     dispatch(shop, sample_and_stop)
     table = pd.DataFrame(list(samples.values()))
-    times = [name for name in table if name.endswith("_ms")]
+    times = [name for name in table.columns if name.endswith("_ms")]
     table[times] = table[times].diff()
     tenths = table[table["tenth"] <= 10].groupby("tenth").mean()
     growth = tenths.loc[10] / tenths.loc[2]

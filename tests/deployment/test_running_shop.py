@@ -214,6 +214,12 @@ def test_an_operation_without_time_still_holds_its_order_and_its_machine(first):
     assert Dispatcher().decide(state, lambda auction: 0) == [("B", 10, "saw")] * ("running" not in first)
 
 
+@slow
+def test_no_machine_waits_for_an_overdue_operation():
+    state = read_state(document(WAITING, ARRIVING[0] | {"time": 0}, ARRIVING[1]))
+    assert Dispatcher().decide(state, await_b) == [("A", 10, "saw")]
+
+
 # The decision loop
 
 
@@ -238,7 +244,7 @@ def test_a_shop_with_cancellations_stops_and_a_foreman_gets_done():
 @slow
 def test_a_malformed_state_starts_nothing_until_it_recovers():
     good, bad = document(row("A")), document(row("A"), row("B", time="soon"))
-    shop = ScriptedShop(good, bad, bad, good)
+    shop = ScriptedShop(good, bad, document(row("B", time="soon")), good)
     deployed = deploy_shop(shop, ShopRequest(rule="edd", interval=0.0, steps=3))
     assert shop.received == [[{"order": "A", "step": 10, "machine": "saw"}]]
     ((problem, count),) = deployed.problems.items()
@@ -379,8 +385,9 @@ def simulated_plant(environment, seed):
     return SimulatedPlant(environment, seed)
 
 
+@slow
 def test_a_factory_of_a_plant_is_no_running_shop_and_a_running_shop_no_plant():
-    assert not names_running_shop(f"{__name__}.simulated_plant")
+    assert main([*RULE, "--plant", f"{__name__}.simulated_plant", "--steps", "1"]) == 0
     assert not names_running_shop("camac_dra.coordination.plant.SimulatedPlant")
     with pytest.raises(CapabilityError, match="deploy_shop"):
         deploy(build_config("order_book"), Request(None, "edd", plant="cgroups:/nowhere"))

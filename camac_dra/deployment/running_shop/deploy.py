@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from typing import Any
 
 from camac_dra.deployment.plants.shop import RunningShop, open_shop
 from camac_dra.deployment.running_shop.deployment import ShopDeployment
@@ -35,7 +36,7 @@ from camac_dra.utils.schema import Config
 SHIPPED = "builtin:order_book"
 INTERVAL = 5.0  # seconds between decisions, by default
 _FIRST_READ_SECONDS = 30.0
-_RULES = {rule.name: rule for rule in OrderBook.heuristics if issubclass(rule, TunedRule)}
+_RULES: dict[str, Any] = {rule.name: rule for rule in OrderBook.heuristics if issubclass(rule, TunedRule)}
 
 
 @dataclass(frozen=True)

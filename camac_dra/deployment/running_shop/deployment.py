@@ -8,6 +8,7 @@ from __future__ import annotations
 import csv
 import io
 import logging
+import re
 import time
 import zlib
 from collections import Counter
@@ -30,7 +31,7 @@ from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, LATE, 
 from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.ledger import FILE, RuntimeMetrics, append_rows
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
-from camac_dra.deployment.runtime.plant_thread import PlantThread
+from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
@@ -42,6 +43,7 @@ from camac_dra.utils.schema import Config
 
 COLUMNS = ("time", "decision", "now", "advice", "order", "step", "machine", "decided_by", "sent", "seconds")
 UNOPPOSED = "unopposed"
+_NUMBER = re.compile(r"-?[\d.]+")
 _BID_DIGITS = 9  # as in the mechanism highest_bid
 # Two orders and one machine: their auction loads the compiled code.
 _WARM_UP = {"now": 0, "orders": [{"order": name, "step": 1, "machine": "M", "time": 1} for name in "AB"]}
@@ -104,6 +106,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._log_file = None if folder is None else folder / FILE
         self._totals: Counter[str] = Counter()
         self._open_orders = 0
+        self._malformed = ""  # the problem of the latest state, as first reported
         self._failing_since: float | None = None  # of the calls to `RunningShop.start`
 
     @property
@@ -125,10 +128,10 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         try:
             state = read_state(document, self._reading)
         except TraceError as error:
-            self._note_problem(f"Nothing was started: {error}")
-            self._totals["malformed"] += 1
+            self._note_malformed(f"Nothing was started: {error}")
             self._count(_Decision(observed), time.monotonic() - observed, started)
             return []
+        self._malformed = ""
         self._open_orders = state.num_orders
         decision = _Decision(time.monotonic() + self._timeout)
         decision.starts = self._dispatcher.decide(state, partial(self._choose, decision))
@@ -154,6 +157,14 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             malformed_states=self._totals["malformed"],
             open_orders=self._open_orders,
         )
+
+    def _note_malformed(self, problem: str) -> None:
+        """Count a malformed state. Warn once while a fault lasts, although its row and its times may move."""
+        if _NUMBER.sub("", problem) != _NUMBER.sub("", self._malformed):
+            self._malformed = problem
+            _log.warning("%s", problem)
+        count_problem(self.fleet.problems, self._malformed)
+        self._totals["malformed"] += 1
 
     def _choose(self, decision: _Decision, auction: Auction) -> int:
         """Return the index of an auction's winner, and record it in the ``decision``."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from itertools import compress
 
 import numpy as np
 
@@ -16,7 +17,7 @@ from camac_dra.environment.scenarios.job_shop.events import Floor
 from camac_dra.environment.scenarios.job_shop.order_book.auctions import open_book, settle_rounds
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, MostWorkRemaining
 from camac_dra.environment.scenarios.job_shop.order_book.features import describe_round
-from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule, rule_bids
+from camac_dra.environment.scenarios.job_shop.order_book.priorities import Formula, Rule, rule_bids
 from camac_dra.environment.scenarios.job_shop.order_book.survey import RESERVE, Book
 from camac_dra.utils.shop import Shop
 
@@ -33,10 +34,11 @@ class Auction:
         """Return the bidders' observations (K, X) in float32, as the agents and their ONNX file take them."""
         return describe_round(self._world, len(self.bidders))[0]
 
-    def choice_of(self, rule: Rule = Expert.rule) -> int:
-        """Return the index of a rule's winner. Without due dates, the rule is MWKR."""
+    def choice_of(self, rule: Rule | None = None) -> int:
+        """Return the index of a rule's winner. The default is ``expert``, and ``mwkr`` without due dates."""
+        rule = rule or Expert.rule
         if not self._world["has_due_dates"][0]:
-            rule = rule if rule.formula == MostWorkRemaining.rule.formula else MostWorkRemaining.rule
+            rule = rule if rule.formula == Formula.MWKR else MostWorkRemaining.rule
         return int(rule_bids(self._world, rule, len(self.bidders)).argmax())
 
 
@@ -68,18 +70,18 @@ class Dispatcher:
         is_waiting = (shop.position == 0) & ~running & is_released[shop.order]  # (O,)
         if not self._is_on_course(state, shop, running):
             self._declined = set()
-        offered = [index for index in np.flatnonzero(is_waiting) if operations[index] not in self._declined]
-        self._note_arrivals([shop.orders[order] for order in np.flatnonzero(is_released)])
-        started = self._play(state, shop, shop.machine[offered], choose) & is_waiting
+        is_offered = is_waiting & np.array([each not in self._declined for each in operations])
+        self._note_arrivals(list(compress(shop.orders, is_released)))
+        started = self._play(state, shop, shop.machine[is_offered], choose) & is_waiting
         self._remember(state, shop, running | started, is_waiting)
-        return [operations[index] for index in np.flatnonzero(started)]
+        return list(compress(operations, started))
 
     def _is_on_course(self, state: ShopState, shop: Shop, running: np.ndarray) -> bool:
         """Return whether the idle machines' reasons to wait still hold."""
         is_stopped = shop.available is not None and shop.available.any()
         if is_stopped or not running.any() or not shop.time[running].all():
             return False
-        in_progress = {state.operations[index] for index in np.flatnonzero(running)}
+        in_progress = set(compress(state.operations, running))
         unstarted = set(state.operations) - in_progress
         is_followed = in_progress <= self._running and unstarted.isdisjoint(self._running)
         return is_followed and self._unstarted <= unstarted
@@ -116,8 +118,7 @@ class Dispatcher:
         if shop.available is not None:
             is_declined &= shop.available[shop.machine] <= 0.0
         self._declined, self._unstarted, self._running = (
-            {state.operations[index] for index in np.flatnonzero(mask)}
-            for mask in (is_declined, is_unstarted, running)
+            set(compress(state.operations, mask)) for mask in (is_declined, is_unstarted, running)
         )
 
 
