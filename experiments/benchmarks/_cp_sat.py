@@ -23,7 +23,16 @@ from typing import Any
 from pyjobshop import Model, ScheduledTask, Solution
 from pyjobshop.solvers.ortools.CPModel import CPModel
 
-NUM_WORKERS = 8  # fewer leave out the large neighbourhood searches
+PORTFOLIO = {"num_workers": 8}  # fewer leave out the large neighbourhood searches
+# With set-ups, presolving would take all the time. Only these settings improved a validation book.
+NEIGHBOURHOODS_ONLY = {
+    "num_workers": 2,
+    "use_lns_only": True,
+    "cp_model_presolve": False,
+    "cp_model_probing_level": 0,
+    "symmetry_level": 0,
+    "linearization_level": 0,
+}
 
 
 def build_model(problem: dict[str, Any]) -> Model:
@@ -47,6 +56,23 @@ def build_model(problem: dict[str, Any]) -> Model:
     return model
 
 
+def add_hint(model: CPModel, solution: Solution) -> None:
+    """Hint a solution. PyJobShop 0.0.9 also hints arcs between distant tasks, which makes it infeasible."""
+    model.variables.warmstart(solution)
+    by_start = sorted(
+        range(len(solution.tasks)), key=lambda task: (solution.tasks[task].start, solution.tasks[task].end)
+    )
+    hint = model.model.proto.solution_hint
+    position = {variable: index for index, variable in enumerate(hint.vars)}
+    for machine, sequence in model.variables.sequence_vars.items():
+        if sequence.is_active:
+            own = [task for task in by_start if machine in solution.tasks[task].resources]
+            used = set(pairwise([sequence.DUMMY, *own, sequence.DUMMY]))
+            for (first, second), arc in sequence.arcs.items():
+                if first != second:
+                    hint.values[position[arc.index]] = int((first, second) in used)
+
+
 def interrupt_at(cpu_seconds: float) -> None:
     """Stop the solver, whose own limit counts wall-clock time."""
     while time.process_time() < cpu_seconds:
@@ -62,10 +88,11 @@ def main() -> None:
         ScheduledTask(option, [options[option][2]], start, start + options[option][3])
         for option, start in problem["hint"]
     ]
-    model, solution = CPModel(data), Solution(data, hint)
+    model = CPModel(data)
+    add_hint(model, Solution(data, hint))
     started = time.process_time()
     threading.Thread(target=interrupt_at, args=[started + float(sys.argv[2])], daemon=True).start()
-    result = model.solve(num_workers=NUM_WORKERS, initial_solution=solution)
+    result = model.solve(**(NEIGHBOURHOODS_ONLY if data.constraints.setup_times else PORTFOLIO))
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     found = [(task.mode, task.start) for task in result.best.tasks]
     seconds = time.process_time() - started

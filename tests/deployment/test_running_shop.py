@@ -125,6 +125,11 @@ def test_a_numeric_now_shifts_the_dates_and_identifiers_keep_their_types():
     assert shop.time[0] == 1.125
 
 
+@pytest.mark.parametrize("ahead", [45_000, 240_301, 20_240_301])
+def test_a_clock_in_seconds_is_never_taken_for_dates(ahead):
+    assert read_state(document(row("A", due=7 + ahead), now=7)).shop.due.tolist() == [ahead]
+
+
 def test_dates_columns_and_working_hours_apply():
     options = ReadOptions((("order", "Ticket"),), time_unit="h", hours="Mon-Fri 06:00-22:00")
     rows = [{"Ticket": "A", "step": 1, "machine": "saw", "time": 1, "due": "2024-03-04T08:00"}]

@@ -72,7 +72,9 @@ def read_state(document: Any, options: ReadOptions | None = None) -> ShopState:
     options = options or ReadOptions()
     if isinstance(now, str):
         options = replace(options, now=now)
-    elif needless := options.given(DATE_OPTIONS):
+    elif not (needless := options.given(DATE_OPTIONS)):
+        options = replace(options, numeric_clock=True)
+    else:
         raise TraceError(f"--{needless[0]}: needs a date as 'now' in {_NAME}, got the number {now:g}")
     headings = list(dict.fromkeys(heading for row in rows for heading in row))
     if len(headings) > _MAX_COLUMNS or not all(isinstance(heading, str) for heading in headings):

@@ -24,6 +24,7 @@ class ReadOptions:
     hours: str | None = None  # the weekly working hours, such as "Mon-Fri 06:00-22:00"
     holidays: str | None = None  # such as "2024-12-25,2024-12-27..2024-12-31"
     time_zone: str | None = None  # of the working hours, and of dates without a UTC offset
+    numeric_clock: bool = False  # whether releases and due dates are numbers, even if they resemble dates
 
     def given(self, names: Iterable[str]) -> list[str]:
         """Return those of the options ``names`` that are set."""

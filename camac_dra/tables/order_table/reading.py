@@ -91,9 +91,11 @@ def _read_times(
     if "unavailable_until" in table:
         clear_placeholders(machines, "unavailable_until")
     moments = {role: machines if role == "unavailable_until" else table for role in MOMENTS if role in table}
-    dated = {role: source for role, source in moments.items() if has_dates(source, role)}
+    may_have_dates = not table.options.numeric_clock
+    dated = {role: source for role, source in moments.items() if may_have_dates and has_dates(source, role)}
     counted = {role: source for role, source in moments.items() if role not in dated}
-    refuse_serial_dates(counted)
+    if may_have_dates:
+        refuse_serial_dates(counted)
     if dated and table.options.plain:
         rule = f"must be a number in this scenario (for dates, {USE_ORDER_BOOK})"
         machines.refuse(machines.cells["unavailable_until"] != "", "unavailable_until", rule)
