@@ -22,7 +22,18 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 
-INPUTS = {"--config", "--scenario", "--checkpoint", "--data", "--price", "--quotas", "config", "file", "path"}
+INPUTS = {
+    "--config",
+    "--scenario",
+    "--checkpoint",
+    "--data",
+    "--price",
+    "--quotas",
+    "config",
+    "orders",
+    "file",
+    "path",
+}
 PATH_OPTIONS = [
     pytest.param(option, keywords, id=f"{name} {option}")
     for name, command in (COMMANDS | UTILITIES).items()

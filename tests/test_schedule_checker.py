@@ -92,7 +92,7 @@ def test_operations_that_share_an_instant_may_have_run_in_any_feasible_sequence(
 
 STATE = """\
 order,step,machine,time,quantity,setup,family,due,running,unavailable_until
-a,1,saw,0.4,5,1,oak,4,yes,
+a,1,saw,2,5,1,oak,4,yes,
 a,1,laser,1,5,0,oak,4,,
 b,1,mill,3,,2,ash,,,
 c,1,drill,1,,1,ash,,x,
@@ -149,7 +149,7 @@ def test_a_plan_and_a_schedule_continue_from_the_state(check, check_plan):
         ("saw,0,2", "saw,1,3", "order a is running, but is postponed"),
         ("saw,0,2", "laser,0,5", "order a is running, but moves to laser"),
         ("saw,0,2", "saw,0,3", "order a has the wrong duration"),
-        ("saw,0,2", "saw,0,0.4", "order a has the wrong duration"),
+        ("saw,0,2", "saw,0,10", "order a has the wrong duration"),
         ("mill,5,8", "mill,4,7", "order b .* unavailable until 5"),
         ("mill,5,8", "mill,5,10", "order b has the wrong duration"),
         ("drill,2,3", "drill,0,1", "order c .* unavailable until 2"),

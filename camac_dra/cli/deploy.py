@@ -79,7 +79,8 @@ OPTIONS = {
         default=0.5,
     ),
     "--shadow": flag(
-        "Make decisions without applying them to the plant, and compare them with what actually happened."
+        "Make decisions without applying them to the plant, and compare them with what actually happened. "
+        "For a running shop, they are only logged."
     ),
     "--chaos": option(
         "FAULTS",

@@ -7,9 +7,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
-from camac_dra.utils import shell
 from camac_dra.utils.command_line import option
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -66,7 +64,7 @@ def with_order_flags(
         ConfigurationError: a flag is invalid, or would have no effect in the scenario.
     """
     from camac_dra.environment.dynamics_api import dynamics_class
-    from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
+    from camac_dra.environment.scenarios.job_shop.order_file import OrderFile, warn_of_dropped_options
 
     schema = dynamics_class(problem).Settings
     if not issubclass(schema, OrderFile):
@@ -87,10 +85,7 @@ def with_order_flags(
             if name in flags:
                 raise ConfigurationError(f"--{name}: is also set under {OPTIONS}. Give it only once")
             del former[name]
-    if dropped := {name: value for name, value in former.items() if value and name not in flags}:
-        warn_once(
-            f"--data is read without the stored {_as_arguments(dropped)}. Pass again what still applies."
-        )
+    warn_of_dropped_options("--data", former, flags)
     changes = {**dict.fromkeys(former), **flags}
     options = problem.dynamics.options
     test_options = {**options.get("evaluation", {}), **changes}
@@ -109,14 +104,3 @@ def _parse_columns(text: str) -> dict[str, str]:
             )
         columns[role] = re.sub(r'^"(.*)"$', r"\1", heading)
     return columns
-
-
-def _as_arguments(options: Mapping[str, Any]) -> str:
-    words = []
-    for name, value in options.items():
-        if isinstance(value, Mapping):
-            parts = [f"{role}={heading or ''}" for role, heading in value.items()]
-        else:
-            parts = list(map(str, value if isinstance(value, list) else [value]))
-        words += [f"--{name}", ",".join(parts)]
-    return shell.join(words)

@@ -36,14 +36,14 @@ OPTIONS = {
 
 def _schedule(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.scheduling.plan import PAGE_SUFFIX
-    from camac_dra.scheduling.planner import DEFAULT_CHECKPOINT, schedule_orders
+    from camac_dra.scheduling.planner import schedule_orders
     from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
 
     check_no_settings(args, overrides)
     check_schedule_path(args.output, [args.orders], option="--output", chart=PAGE_SUFFIX)
     plan = schedule_orders(
         args.orders,
-        checkpoint=DEFAULT_CHECKPOINT if args.checkpoint is None else local_path(args.checkpoint),
+        checkpoint=None if args.checkpoint is None else local_path(args.checkpoint),
         effort=args.effort,
         instance=args.instance,
         trust=args.trust,

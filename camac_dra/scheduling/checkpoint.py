@@ -26,11 +26,16 @@ def load_agents(checkpoint: StrPath, *, trust: bool = False) -> Agents:
 def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
     """Return the agents of a policy that was loaded from ``checkpoint``; see `load_agents`."""
     actor = policy.actors[0].eval()
-    kind = "" if policy.config is None else policy.config.environment.dynamics.kind
-    if kind not in ("job_shop", "order_book") or not isinstance(actor.head, ScoreHead):
+    problem = None if policy.config is None else policy.config.environment.held_out()
+    if (
+        problem is None
+        or problem.dynamics.kind not in ("job_shop", "order_book")
+        or problem.observation_type != "field"
+        or not isinstance(actor.head, ScoreHead)
+    ):
         raise CheckpointError(
             f"{checkpoint}: holds no agents that bid for machines. Pass a run of --config job_shop, "
-            "order_book or own_shop that was trained with AuctionPPO"
+            "order_book or own_shop that was trained with AuctionPPO on observation_type field"
         )
 
     @torch.no_grad()
@@ -40,4 +45,6 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
             raise CheckpointError(f"{checkpoint}: the agents' bids are not finite")
         return result
 
-    return Agents(scores, plain=kind == "job_shop", caveats=tuple(policy.caveats))
+    return Agents(
+        scores, problem.dynamics.kind == "job_shop", tuple(policy.caveats), problem.dynamics.options
+    )

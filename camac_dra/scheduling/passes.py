@@ -5,8 +5,9 @@ Axes: B passes, Q bids, X features.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
+from typing import Any
 
 import numpy as np
 
@@ -33,11 +34,13 @@ class Agents:
     Attributes:
         plain: whether they come from the ``job_shop`` scenario, and so observe only routes and times.
         caveats: warnings about their training.
+        options: those of their run's scenario.
     """
 
     scores: Scores
     plain: bool
     caveats: tuple[str, ...] = ()
+    options: Mapping[str, Any] = field(default_factory=dict)
 
 
 def rules_for(shop: Shop) -> dict[str, Rule]:

@@ -11,6 +11,7 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 
+from camac_dra.environment.scenarios.job_shop.order_file import counted
 from camac_dra.scheduling.search import cost
 from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
 from camac_dra.utils.file_handler import StrPath, atomic_write_files
@@ -36,6 +37,7 @@ class Plan:
         from_agents: its result from the best pass of the agents.
         notes: sentences on how the table was read.
         caveats: warnings about the agents.
+        inputs: the files that `write` must not replace.
     """
 
     rules: Mapping[str, Schedule]
@@ -43,6 +45,7 @@ class Plan:
     from_agents: Schedule
     notes: tuple[str, ...] = ()
     caveats: tuple[str, ...] = ()
+    inputs: tuple[str, ...] = ()
 
     @property
     def schedule(self) -> Schedule:
@@ -75,6 +78,7 @@ class Plan:
         if shop.timeline is None:
             return table.assign(start=start, end=end)
         starts, ends = shop.timeline.dates(start), shop.timeline.dates(end, ends=True)
+        starts = starts.where(~schedule.trails_work, ends)
         return table.assign(start=starts, end=ends.where(ends > starts, starts))  # an instant at a break
 
     def lateness(self) -> str:
@@ -87,9 +91,10 @@ class Plan:
             return "No order will be late."
         names = [f"{printable(name)} by {axis.duration(late[name])}" for name in list(late)[:_MAX_LISTED]]
         rest = f", and {len(late) - _MAX_LISTED:,} more" * (len(late) > _MAX_LISTED)
-        return (
-            f"{len(late):,} of {schedule.shop.num_due_dates:,} orders will be late: {', '.join(names)}{rest}."
-        )
+        timeline = schedule.shop.timeline
+        basis = " Delays count working time only." * (timeline is not None and timeline.has_breaks)
+        share = f"{len(late):,} of {counted(schedule.shop.num_due_dates, 'order')}"
+        return f"{share} will be late: {', '.join(names)}{rest}.{basis}"
 
     def summary(self) -> list[str]:
         """Return sentences on the gain over the textbook rule, and on the agents' contribution."""
@@ -105,10 +110,10 @@ class Plan:
         Names are quoted, and get a leading apostrophe if a spreadsheet would evaluate them as a formula.
 
         Raises:
-            ConfigurationError: ``path`` does not end in ``.csv``.
+            ConfigurationError: ``path`` does not end in ``.csv``, or is the file of the orders.
             OutputError: a file cannot be written.
         """
-        check_schedule_path(path, option="path", chart=PAGE_SUFFIX)
+        check_schedule_path(path, self.inputs, option="path", chart=PAGE_SUFFIX)
         table = self.table()
         text = io.StringIO()
         text.write(",".join(table.columns) + "\n")

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+import os
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import date
 from functools import partial
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.environment.scenarios.job_shop.order_file import reading_notes
+from camac_dra.environment.scenarios.job_shop.order_file import (
+    READING_OPTIONS,
+    reading_notes,
+    warn_of_dropped_options,
+)
 from camac_dra.scheduling.passes import Agents, agent_passes, rule_pass, rules_for
 from camac_dra.scheduling.plan import Plan
 from camac_dra.scheduling.search import cost, improved, retimed
@@ -36,7 +42,7 @@ _BLIND_AGENTS = (
 def schedule_orders(
     orders: pd.DataFrame | StrPath,
     *,
-    checkpoint: StrPath = DEFAULT_CHECKPOINT,
+    checkpoint: StrPath | None = None,
     effort: float = 1.0,
     instance: str | None = None,
     columns: Mapping[str, str] | None = None,
@@ -44,7 +50,7 @@ def schedule_orders(
     time_unit: str | None = None,
     now: str | date | None = None,
     hours: str | None = None,
-    holidays: str | Sequence[str | date] | None = None,
+    holidays: str | date | Iterable[str | date] | None = None,
     time_zone: str | None = None,
     trust: bool = False,
 ) -> Plan:
@@ -54,7 +60,7 @@ def schedule_orders(
 
     Args:
         orders: a table of orders, or the path of one.
-        checkpoint: a run of ``own_shop``, ``order_book`` or ``job_shop``, or ``builtin:NAME``.
+        checkpoint: a run of ``own_shop``, ``order_book`` or ``job_shop``, or by default the shipped agents.
         effort: the factor on the number of passes and of the search's moves, from 0 to 1,000.
         instance: the shop to plan, if the table has several.
         columns: headings by role, as in ``{"order": "Job"}``. An empty heading omits a column.
@@ -63,7 +69,7 @@ def schedule_orders(
         now: the date of the table's state, at which the plan begins.
         hours: the working hours, such as ``Mon-Fri 06:00-22:00``.
         holidays: days without shifts, or ranges such as ``2024-12-24..2024-12-31``.
-        time_zone: that of the working hours and of local dates, such as ``Europe/Berlin``.
+        time_zone: that of the hours and of local dates, such as ``Europe/Berlin``; by default of ``now``.
         trust: whether to import code that the checkpoint names.
 
     Raises:
@@ -73,24 +79,32 @@ def schedule_orders(
     """
     if not (isinstance(effort, int | float | np.number) and 0 <= effort <= MAX_EFFORT):
         raise ConfigurationError(f"--effort: must be a number from 0 to {MAX_EFFORT:,}, got {effort!r}")
+    headings = check_instance("columns", columns or {}, dict, ConfigurationError)
+    if isinstance(now, np.datetime64):
+        now = pd.Timestamp(now)
     options = ReadOptions(
-        tuple(check_instance("columns", columns or {}, dict, ConfigurationError).items()),
+        tuple((role, str(heading or "")) for role, heading in headings.items()),
         sheet=sheet,
         time_unit=time_unit,
         now=now.isoformat() if isinstance(now, date) else now,
         hours=hours,
-        holidays=holidays if holidays is None or isinstance(holidays, str) else _day_list(holidays),
-        time_zone=time_zone,
+        holidays=_day_list(holidays),
+        time_zone=time_zone or _zone_name(now),
     )
     if isinstance(orders, pd.DataFrame):
         source, table = "the table", read_order_frame(orders, options)
+    elif isinstance(orders, str | os.PathLike):
+        source, table = Path(orders).name, read_orders(os.fspath(orders), options)
     else:
-        source, table = Path(orders).name, read_orders(str(orders), options)
+        raise ConfigurationError(f"orders must be a DataFrame or a path, got a {type(orders).__name__}")
     shop = _select_shop(table, instance, source)
     from camac_dra.scheduling.checkpoint import load_agents  # last, so that bad input is refused quickly
 
-    plan = make_plan(shop, load_agents(checkpoint, trust=trust), float(effort))
-    return replace(plan, notes=reading_notes(replace(table, shops=(shop,)), source))
+    agents = load_agents(DEFAULT_CHECKPOINT if checkpoint is None else checkpoint, trust=trust)
+    warn_of_dropped_options(source, agents.options, options.given(READING_OPTIONS))
+    plan = make_plan(shop, agents, float(effort))
+    inputs = () if isinstance(orders, pd.DataFrame) else (os.path.abspath(orders),)
+    return replace(plan, notes=reading_notes(replace(table, shops=(shop,)), source), inputs=inputs)
 
 
 def make_plan(shop: Shop, agents: Agents, effort: float, seed: int = 0) -> Plan:
@@ -115,8 +129,17 @@ def best_passes(shop: Shop, agents: Agents, effort: float, seed: int) -> Iterato
         yield min(map(retimed, agent_passes(shop, agents, noise, rng)), key=cost)
 
 
-def _day_list(days: Sequence[str | date]) -> str | None:
-    return ",".join(f"{day:%Y-%m-%d}" if isinstance(day, date) else str(day) for day in days) or None
+def _zone_name(now: object) -> str | None:
+    zone = getattr(now, "tzinfo", None)
+    return zone.key if isinstance(zone, ZoneInfo) else None
+
+
+def _day_list(days: str | date | Iterable[str | date] | None) -> str | None:
+    if days is None:
+        return None
+    if isinstance(days, str) or not isinstance(days, Iterable):
+        days = [days]
+    return ",".join(day.isoformat()[:10] if isinstance(day, date) else str(day) for day in days) or None
 
 
 def _select_shop(orders: Orders, instance: str | None, source: str) -> Shop:

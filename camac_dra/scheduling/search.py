@@ -16,6 +16,7 @@ from camac_dra.environment.scenarios.job_shop.events import options_table
 from camac_dra.environment.scenarios.job_shop.order_book.annealing import (
     ENTRY,
     TIE_BREAKERS,
+    Margins,
     Situation,
     anneal,
     first_temperature,
@@ -25,6 +26,10 @@ from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
 
 _MOVES_PER_OPERATION = 2_000
 _MAX_VISITS = 4e8  # a move visits every operation, so a large shop gets fewer
+# The tie-breakers guide the annealing, but may cost some of the objective. Its last moves win that back.
+_FINAL_SHARE = 0.1
+_FINAL_HEAT = 0.05
+_FINAL_MARGINS = Margins(flow_time=1e-7, machine_time=0.0, stretch=1.0)
 
 
 class _State(NamedTuple):
@@ -100,21 +105,30 @@ def _tabu_search(shop: Shop, sequence: np.ndarray, state: _State, moves: int, se
 
 
 def _anneal(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: int) -> np.ndarray:
-    num_orders, operation = len(shop.orders), shop.operation[sequence]
+    operation = shop.operation[sequence]
     plan = np.zeros(len(sequence), ENTRY)
     plan["order"] = shop.order[sequence]
     plan["option"] = sequence
     plan["first_option"] = shop.first_option[operation]
     plan["num_options"] = np.bincount(shop.operation)[operation]
-    weight = np.ones(num_orders) if shop.weight is None else shop.weight
     situation = Situation(
         options=options_table(shop),
-        due=np.full(num_orders, np.inf) if shop.due is None else shop.due.astype(float),
-        weight=weight / (weight.mean() or 1.0),
+        due=np.full(len(shop.orders), np.inf) if shop.due is None else shop.due.astype(float),
+        weight=_relative_weights(shop),
         has_due_dates=shop.due is not None,
+        running_until=0.0,  # all orders are in ``ready``
         **state._asdict(),
     )
     mean_time = situation.options["load"].sum() / len(shop.first_option)
     temperature = mean_time * first_temperature(situation, moves / len(plan))
-    anneal(plan, situation, TIE_BREAKERS, moves, temperature, np.random.default_rng(seed))
+    rng, final_moves = np.random.default_rng(seed), int(_FINAL_SHARE * moves)
+    anneal(plan, situation, TIE_BREAKERS, moves - final_moves, temperature, rng)
+    anneal(plan, situation, _FINAL_MARGINS, final_moves, _FINAL_HEAT * temperature, rng)
     return plan["option"].astype(np.int64)
+
+
+def _relative_weights(shop: Shop) -> np.ndarray:
+    """Return the weights (N,) over their median. A mean would let one heavy order hide all others."""
+    if shop.weight is None or not shop.weight.any():
+        return np.ones(len(shop.orders))
+    return shop.weight / np.median(shop.weight[shop.weight > 0.0])

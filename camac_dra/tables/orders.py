@@ -152,6 +152,8 @@ def _build_orders(path: str, options: ReadOptions, reading: Reading, layout: str
     shops = tuple(_build_shop(str(name), reading._replace(rows=rows)) for name, rows in instances)
     for shop in shops:
         subject = f"{path}: instance {shop.name!r}"
+        if not options.live:
+            shop_limits.check_work(subject, shop)
         shop_limits.check_times(subject, shop)
         if options.limited:
             shop_limits.check_size(subject, shop, options.plain)

@@ -71,13 +71,15 @@ def check_size(subject: str, shop: Shop, plain: bool) -> None:
     _check_limit(subject, orders * longest, limit, "orders x operations on the longest route")
 
 
-def check_times(subject: str, shop: Shop) -> None:
-    """Refuse a shop without work, or whose times or weighted tardiness overflow.
-
-    Running operations count as work, even if they are about to end.
-    """
-    if shop.running is None and not np.minimum.reduceat(shop.time, shop.first_option).any():
+def check_work(subject: str, shop: Shop) -> None:
+    """Refuse a shop without work. Running operations count as work, even if they are about to end."""
+    durations = shop.time if shop.setup is None else np.maximum(shop.time, shop.setup)
+    if shop.running is None and not np.minimum.reduceat(durations, shop.first_option).any():
         raise TraceError(f"{subject} has only times of 0. At least one time must be above 0")
+
+
+def check_times(subject: str, shop: Shop) -> None:
+    """Refuse a shop whose times or weighted tardiness overflow."""
     with np.errstate(over="ignore"):
         columns = (shop.time, shop.setup, shop.release, shop.available)
         total = sum(times.sum() for times in columns if times is not None)

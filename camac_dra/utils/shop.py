@@ -174,6 +174,19 @@ class Schedule:
         return shop.setup[option] * ((family != previous) | (family == NO_FAMILY))
 
     @property
+    def trails_work(self) -> np.ndarray:
+        """Whether (J,) an operation has no duration and directly follows work on its order.
+
+        At a break, such an operation belongs to the shift that ends, and any other to the next.
+        """
+        start, end = self.spans.T
+        order = self.shop.order[self.option]
+        last_work = np.maximum.accumulate(np.where(end > start, np.arange(len(start)), 0))
+        return (
+            (end == start) & (end > start)[last_work] & (order[last_work] == order) & (end[last_work] == end)
+        )
+
+    @property
     def makespan(self) -> float:
         """The end of the last operation."""
         return float(self.spans.max())

@@ -75,13 +75,6 @@ class Timeline:
         dates = pd.DatetimeIndex(result.astype("datetime64[s]"))
         return dates if self.zone is None else dates.tz_localize(UTC).tz_convert(self.zone)
 
-    def times(self, dates: pd.DatetimeIndex) -> np.ndarray:
-        """Return the times (T,) of ``dates`` (T,), with NaN for NaT. Dates without a zone are local."""
-        dates = pd.DatetimeIndex(dates)
-        if dates.tz is None or self.zone is None:
-            return self.times_at(instants(_seconds(dates.tz_localize(None)), self.zone))
-        return self.times_at(_seconds(dates.tz_convert(None)))
-
     def times_at(self, moments: np.ndarray) -> np.ndarray:
         """Return the times (T,) of instants (T,), which may be NaN. All of a break has the same time."""
         if self.calendar is None:
@@ -155,10 +148,6 @@ def _clock_changes(zone: Zone, moments: np.ndarray) -> tuple[np.ndarray, np.ndar
             changes.append(before + unchanged)
             offsets.append(offset_at(after))
     return np.array(changes, float), np.array(offsets)
-
-
-def _seconds(dates: pd.DatetimeIndex) -> np.ndarray:
-    return (dates.to_numpy() - np.datetime64(0, "s")) / np.timedelta64(1, "s")
 
 
 def _worked(starts: np.ndarray, ends: np.ndarray, moments: np.ndarray) -> np.ndarray:

@@ -8,8 +8,8 @@ The orders are a table of plain numbers with the columns ``order``, ``machine`` 
 - ``quantity``: multiplies the row's time.
 - ``setup``, ``family``: the set-up counts between start and end, unless the machine's last operation had the
   same, non-empty family.
-- ``running``: the operation stays on this machine, and starts as soon as that is available. Its ``time`` and
-  ``quantity`` are what is left, and it has no set-up.
+- ``running``: the operation stays on this machine, and starts as soon as that is available. Its ``time`` is
+  what is left of the whole quantity, and it has no set-up.
 - ``unavailable_until``: nothing starts earlier on the row's machine.
 
 A row without an ``order`` describes its machine, whose current family is the row's ``family``.
@@ -276,7 +276,7 @@ def _route(order: str, plan: list[Row], scheduled: list[Row], rounding: float) -
             machine=row["machine"],
             start=float(row["start"]),
             end=float(row["end"]),
-            time=float(chosen[0]["time"]) * _number(chosen + plan, "quantity", 1.0),
+            time=float(chosen[0]["time"]) * (1.0 if is_running else _number(chosen + plan, "quantity", 1.0)),
             setup=0.0 if is_running else _number(chosen, "setup", 0.0),
             family=chosen[0].get("family", ""),
             is_running=is_running,

@@ -125,7 +125,7 @@ def solve(table: pd.DataFrame, python: Path, seconds: float) -> Result:
         return {"own": None, "feasible": checked_cost(table, start), "CPU s": result["CPU s"]}
     option, begin = np.array(result["solution"]).T
     spans = SOLVER_UNIT * np.column_stack([begin, begin + whole(shop.time[option])])
-    feasible = checked_cost(table, retimed(Schedule(shop, spans, option)))
+    feasible = checked_cost(table, min(start, retimed(Schedule(shop, spans, option)), key=cost))
     return {"own": SOLVER_UNIT * result["objective"], "feasible": feasible, "CPU s": result["CPU s"]}
 
 
@@ -206,10 +206,10 @@ class Benchmark(Resumable):
             ours = pd.DataFrame(results)
             excess = 100.0 * (ours["plan"] / rival["search"] - 1.0)
             own += [excess.mean()] * name.startswith("own")
-            is_best = (ours["plan"] <= ours.drop(columns="CPU s").min(axis=1)).all()
+            wins = {each: int((ours["plan"] <= rival[each]).sum()) for each in ("rule", "search")}
             yield (
                 f"{factory}, {name}: {with_interval(excess.tolist(), 1)} % against that search; "
-                f"{ours.mean().round(1).to_dict()}; never worse than its own rivals: {is_best}"
+                f"{ours.mean().round(1).to_dict()}; books without a loss to the tuned rival: {wins}"
             )
         if own:
             yield target(f"{factory}, own agents, over the seeds {with_interval(own, 1)}", fmean(own), -5)

@@ -159,6 +159,7 @@ def test_a_shop_without_orders_is_normal(rows):
         (document(row("A", instance="x"), row("B", instance="y")), "must describe one shop"),
         (document(row("\ud800")), "no valid text"),
         (document({"ticket": "A", "station_x": "saw"}), "must contain order"),
+        (document({"ticket": "A", "machine": "saw", "effort": 5}), "must contain order"),
     ],
 )
 def test_a_malformed_state_is_named(state, message):
@@ -197,6 +198,9 @@ def test_an_auction_lists_its_bidders_by_due_date_and_then_by_arrival():
     [
         ([*ARRIVING, ELSEWHERE], False),
         ([*ARRIVING, ELSEWHERE, row("new", due=70)], True),
+        ([ARRIVING[0] | {"time": 1.5}, ARRIVING[1], ELSEWHERE], True),  # delayed
+        ([ARRIVING[0] | {"due": 600}, ARRIVING[1], ELSEWHERE], True),  # no longer urgent
+        ([ARRIVING[0] | {"weight": 0.1}, ARRIVING[1], ELSEWHERE], True),
         ([ELSEWHERE], True),  # B is cancelled
         ([*ARRIVING, ELSEWHERE, {"machine": "mill", "unavailable_until": 99}], True),
         ([ARRIVING[0] | {"time": 0}, ARRIVING[1], ELSEWHERE], True),  # overdue
@@ -217,6 +221,43 @@ def test_a_machine_that_waits_is_offered_again_only_if_something_has_changed(row
 def test_an_operation_without_time_still_holds_its_order_and_its_machine(first):
     state = read_state(document(first, row("B", "mill", step=20), row("A")))
     assert Dispatcher().decide(state, lambda auction: 0) == [("B", 10, "saw")] * ("running" not in first)
+
+
+def test_a_machines_name_does_not_depend_on_the_other_rows():
+    state = read_state(document(row("A", "Lathe, large"), row("B", ["Lathe", "M1/M2"])))
+    assert set(state.shop.machines) == {"Lathe", "Lathe, large", "M1/M2"}
+
+
+@slow
+def test_no_order_waits_for_an_overdue_machine():
+    state = read_state(
+        document(row("A", time=0, running=True), row("B", time=1, due=99), row("B", "mill", 50))
+    )
+    assert Dispatcher().decide(state, lambda auction: auction.choice_of()) == [("B", 10, "mill")]
+
+
+@slow
+def test_a_last_step_without_time_is_started():
+    assert Dispatcher().decide(read_state(document(row("A", time=0))), None) == [("A", 10, "saw")]
+
+
+@slow
+def test_a_column_that_appears_later_and_is_ignored_is_named_once():
+    shop, said = ScriptedShop(document(), document(row("A", begun=True))), []
+    deploy_shop(shop, ShopRequest(rule="edd", steps=3, interval=0.0), say=said.append)
+    assert said.count("Ignored columns: 'begun'.") == 1
+
+
+@slow
+@pytest.mark.parametrize(("left", "is_offered"), [(0.5, False), (0.75, True)])
+def test_a_delay_is_noticed_between_dates(left, is_offered):
+    def state(now, time):
+        rows = row("A", due="2024-03-09T08:00"), row("B", "mill", time, running=True), row("B", step=20)
+        return read_state(document(*rows, now=now), ReadOptions(time_unit="h"))
+
+    dispatcher = Dispatcher()
+    assert dispatcher.decide(state("2024-03-01T08:00", 1), await_b) == []
+    assert bool(dispatcher.decide(state("2024-03-01T08:30", left), lambda auction: 0)) == is_offered
 
 
 @slow

@@ -93,3 +93,11 @@ def test_a_bad_header_is_refused_without_torch_and_a_plan_needs_no_ray():
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=250)
     assert done.returncode == 0, done.stderr
     assert "the header must contain" in done.stderr
+
+
+def test_columns_that_cannot_be_followed_are_explained(capsys):
+    Path("orders.csv").write_text("order,machine,time,Status\na,saw,1,Completed\n")
+    assert "planned in full, whatever 'Status' says" in command("schedule", "orders.csv", "--output", "a.csv")
+    Path("orders.csv").write_text("order,machine,time,Down from,Down until\na,saw,1,,\n,saw,,50,60\n")
+    assert main(["schedule", "orders.csv", "--output", "b.csv"]) == 2
+    assert "'Down from' is not supported" in capsys.readouterr().err

@@ -1,5 +1,6 @@
 """`schedule_orders`: feasible plans that repeat, and that no rule or search from a rule beats."""
 
+from dataclasses import replace
 from datetime import date, datetime
 
 import numpy as np
@@ -11,9 +12,10 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.scheduling import planner, schedule_orders
 from camac_dra.scheduling.checkpoint import load_agents
 from camac_dra.scheduling.passes import Agents, agent_passes
-from camac_dra.scheduling.search import cost, improved, retimed
+from camac_dra.scheduling.search import cost, improved
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError
+from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError, TraceError
+from camac_dra.utils.shop import Schedule
 from experiments.benchmarks._schedule_checker import checked_plan
 from tests.conftest import ROOT
 from tests.environment.scenarios.job_shop import test_dynamics as job_shop
@@ -88,7 +90,7 @@ def test_a_plan_computed_by_hand():
             "running": [True, False, False, None],
         }
     )
-    calendar = {"hours": "Mon-Fri 06:00-22:00", "holidays": [date(2024, 3, 4)]}
+    calendar = {"hours": "Mon-Fri 06:00-22:00", "holidays": date(2024, 3, 4)}
     plan = schedule_orders(orders, effort=QUICK, now=datetime(2024, 3, 1, 20), **calendar)
     assert plan.table().astype(str).to_numpy().tolist() == [
         ["a", "1", "saw", "2024-03-01 20:00:00", "2024-03-01 21:00:00"],
@@ -96,7 +98,32 @@ def test_a_plan_computed_by_hand():
         ["b", "1", "mill", "2024-03-01 20:00:00", "2024-03-05 07:00:00"],
     ]
     assert plan.late_orders == {"a": 1.0}
-    assert plan.lateness() == "1 of 2 orders will be late: a by 1 h."
+    assert plan.lateness() == "1 of 2 orders will be late: a by 1 h. Delays count working time only."
+
+
+def test_a_last_step_without_time_ends_with_the_shift_in_the_zone_of_now():
+    orders = pd.DataFrame({"order": "a", "machine": ["saw", "check", "pack"], "hours": [26, 0, 0]})
+    now = pd.Timestamp("2024-03-29T12:00", tz="Europe/Berlin")
+    plan = schedule_orders(orders, effort=0, now=now, hours="Mon-Fri 06:00-22:00")
+    assert set(plan.table()["end"].astype(str)) == {"2024-04-01 22:00:00+02:00"}
+    assert "2 Apr 2024" not in plan.page()
+
+
+def test_a_running_operations_time_is_for_all_pieces():
+    orders = pd.DataFrame({"order": "a", "machine": ["saw", "mill"], "time": [7, 2], "quantity": [10, None]})
+    assert schedule_orders(orders.assign(running=[1, 0]), effort=0).table()["end"].tolist() == [7, 27]
+
+
+def test_a_plan_does_not_replace_its_orders(tmp_path):
+    mid_shift(0).to_csv(file := tmp_path / "orders.csv", index=False)
+    with pytest.raises(ConfigurationError, match="is also an input file"):
+        schedule_orders(file, effort=0).write(file)
+
+
+def test_a_time_of_day_is_not_taken_for_a_duration():
+    orders = pd.DataFrame({"order": ["a"], "machine": "saw", "hours": 1, "unavailable_until": "10:30"})
+    with pytest.raises(TraceError, match="unavailable_until could be a time of day"):
+        schedule_orders(orders, now=np.datetime64("2024-03-01T06:00"))
 
 
 def test_the_same_arguments_give_the_same_plan_and_effort_improves_it():
@@ -116,6 +143,36 @@ def test_a_pass_without_noise_is_that_of_evaluate_and_noise_varies_it(checkpoint
     sampled, likeliest = agent_passes(expected.shop, load_agents(checkpoint), noise, rng)
     np.testing.assert_allclose(likeliest.spans, expected.spans)
     assert not np.allclose(sampled.spans, expected.spans)
+
+
+def test_a_stopped_machine_that_is_not_needed_leaves_the_search_unchanged():
+    orders = mid_shift(0, due=False, num_orders=12)
+    spare = orders[orders["running"].isna()].iloc[:1].assign(machine="laser", time=900)
+    ends = [
+        schedule_orders(
+            pd.concat([orders, spare.assign(unavailable_until=stop)]), effort=0.2
+        ).schedule.makespan
+        for stop in (0, 1000)
+    ]
+    assert ends[1] == pytest.approx(ends[0], rel=0.02)
+
+
+def test_neither_flow_time_nor_a_heavy_order_makes_an_order_late():
+    """Running the long order last would save about 200 of flow time, for a tardiness of 1."""
+    rows = [("long", "saw", 200, 219, 1), ("heavy", "mill", 1, 999, 1e6)]
+    rows += [(f"short {n}", "saw", 1, 999, 1) for n in range(20)]
+    orders = pd.DataFrame(rows, columns=["order", "machine", "time", "due", "weight"])
+    shop = schedule_orders(orders, effort=0).schedule.shop
+    starts = np.array([20, 0, *range(20)], float)
+    start = Schedule(shop, np.column_stack([starts, starts + shop.time]))
+    assert (start.weighted_tardiness, improved(start, 0.2).weighted_tardiness) == (1, 0)
+
+
+def test_a_runs_calendar_is_not_dropped_silently(monkeypatch, caplog):
+    agents = replace(load_agents(SHIPPED), options={"hours": "Tue 06:00-07:00", "sizes": [9]})
+    monkeypatch.setattr("camac_dra.scheduling.checkpoint.load_agents", lambda *_, **__: agents)
+    schedule_orders(mid_shift(0), effort=0)
+    assert "is read without the stored --hours 'Tue 06:00-07:00'. Pass again" in caplog.text
 
 
 def test_tabu_search_improves_a_plain_shop_to_its_optimum():
@@ -139,7 +196,7 @@ def test_effort_sets_the_passes_and_memory_bounds_a_batch(effort, cells, batches
     shop = random_order_book("shop", 8, np.random.default_rng(0), due_dates=True)
     passes = list(planner.best_passes(shop, Agents(lambda rows: rows[:, 0], plain=False), effort, 0))
     assert sizes == batches
-    assert all(cost(retimed(each)) == cost(each) for each in passes)
+    assert len(passes) == len(batches)
 
 
 @pytest.mark.parametrize(

@@ -71,9 +71,9 @@ def test_everything_may_be_about_to_end():
     assert (shop.running.all(), shop.available.tolist()) == (True, [0, 3])
 
 
-def test_a_running_row_has_the_pieces_that_are_left():
+def test_a_running_rows_time_is_not_multiplied_by_its_quantity():
     shop = read("order,machine,time,qty,running\nA,saw,2,3,x\nA,mill,1,40,\n")
-    assert shop.time.tolist() == [6, 40]
+    assert shop.time.tolist() == [2, 40]
 
 
 def test_a_plain_shop_has_a_state_but_manufacturing_ignores_it():

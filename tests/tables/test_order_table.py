@@ -25,7 +25,7 @@ Routes = dict[str, list[dict[str, float]]]  # by order, each operation's time by
 BASE = "order,machine,time"
 STEPS = "order,step,machine,time\n"
 DATED = "order,machine,hours,release,due\n"
-COMMANDS = "builtin:order_book --data FILE.*--config own_shop --data FILE"
+COMMANDS = "schedule FILE --output plan.csv.*--config own_shop --data FILE"
 
 
 @pytest.fixture(autouse=True)

@@ -27,6 +27,12 @@ CLOCK_CHANGES = [
 ]
 
 
+def times_of(timeline, dates):
+    return timeline.times_at(
+        (dates.tz_convert(None).to_numpy() - np.datetime64(0, "s")) / np.timedelta64(1, "s")
+    )
+
+
 def timeline_at(now: str, calendar: Calendar | None, zone: str | None = None) -> Timeline:
     return Timeline(pd.Timestamp(now, tz=zone).timestamp(), 3600.0, zone, calendar)
 
@@ -63,7 +69,7 @@ def test_working_time_equals_a_count_of_minutes(name, day):
         now = rng.randrange(len(minutes))
         counted = np.cumsum(works) - works - works[:now].sum()
         timeline = Timeline(float(minutes[now]), 60.0, name, calendar)
-        np.testing.assert_array_equal(timeline.times(dates), counted)
+        np.testing.assert_array_equal(times_of(timeline, dates), counted)
         assert (timeline.dates(counted[works]) == dates[works]).all()
         assert (timeline.dates(counted[works] + 1, ends=True) == dates[works] + pd.Timedelta("1min")).all()
 
@@ -72,7 +78,9 @@ def test_working_time_equals_a_count_of_minutes(name, day):
 def test_a_night_shift_across_a_clock_change(evening, hours):
     timeline = timeline_at(f"{evening} 12:00", NIGHTS, BERLIN)
     assert texts(timeline.dates(np.array([hours]), ends=True)) == ["Sun 06:00:00"]
-    assert timeline.times(pd.DatetimeIndex([f"{evening} 12:00"]) + pd.Timedelta(days=1)).tolist() == [hours]
+    assert times_of(
+        timeline, (pd.DatetimeIndex([f"{evening} 12:00"]) + pd.Timedelta(days=1)).tz_localize(BERLIN)
+    ).tolist() == [hours]
 
 
 def test_rounding_errors_do_not_cross_a_break():
@@ -85,7 +93,7 @@ def test_rounding_errors_do_not_cross_a_break():
 @pytest.mark.parametrize("calendar", [None, WEEKDAYS])
 def test_far_and_missing_times(calendar):
     timeline = timeline_at("2024-03-09 12:00", calendar, BERLIN)
-    times = timeline.times(timeline.dates(np.array([-40_000.5, 300_000.25, np.inf, np.nan])))
+    times = times_of(timeline, timeline.dates(np.array([-40_000.5, 300_000.25, np.inf, np.nan])))
     np.testing.assert_array_equal(times, [-40_000.5, 300_000.25, np.nan, np.nan])
     assert timeline.dates(np.array([])).empty
     with pytest.raises(TraceError, match="centuries"):

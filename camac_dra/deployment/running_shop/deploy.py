@@ -22,13 +22,22 @@ from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
+from camac_dra.environment.scenarios.job_shop.order_file import READING_OPTIONS, warn_of_dropped_options
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import CapabilityError, ConfigurationError, FleetError, PlantError, check_one_of
+from camac_dra.utils.errors import (
+    CapabilityError,
+    ConfigurationError,
+    FleetError,
+    PlantError,
+    check_integer,
+    check_number,
+    check_one_of,
+)
 from camac_dra.utils.file_handler import StrPath, writable_directory
 from camac_dra.utils.reporting.progress import EventWriter, StopRequest
 from camac_dra.utils.schema import Config
@@ -76,6 +85,9 @@ class ShopRequest:
                 raise ConfigurationError(f"--{name}: has no effect, because the shop reports its own state")
         for name, rule in invalid_options(self.reading):
             raise ConfigurationError(f"--{name}: {rule}")
+        if self.steps is not None:
+            check_integer("--steps:", self.steps, 1, ConfigurationError)
+        check_number("--interval:", self.interval, ConfigurationError)
         self.for_runtime(None)
 
     def for_runtime(self, plant: str | None) -> Request:
@@ -111,6 +123,8 @@ def deploy_shop(
     common = request.for_runtime(shop if isinstance(shop, str) else None)
     config = config or _stored_config(request)
     check_scenario(config)
+    given = [*request.reading.given(READING_OPTIONS), "now", "sheet"]  # the last two cannot apply
+    warn_of_dropped_options("The shop's state", config.environment.held_out().dynamics.options, given)
     problem = fit_run_to_data(config.with_value("environment.dynamics.options", {}))  # without a run's files
     policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
     plant = open_shop(shop) if isinstance(shop, str) else shop
@@ -129,7 +143,15 @@ def deploy_shop(
         report = Reporter(say, request.steps, None, writer)
         deployment = stack.enter_context(
             ShopDeployment(
-                plant, policy, problem, request.reading, common.options, report=report, say=say, folder=folder
+                plant,
+                policy,
+                problem,
+                request.reading,
+                common.options,
+                report=report,
+                say=say,
+                folder=folder,
+                notes=notes,
             )
         )
         signal = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))

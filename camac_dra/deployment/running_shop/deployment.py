@@ -12,7 +12,7 @@ import re
 import time
 import zlib
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -44,6 +44,7 @@ from camac_dra.utils.schema import Config
 COLUMNS = ("time", "decision", "now", "advice", "order", "step", "machine", "decided_by", "sent", "seconds")
 UNOPPOSED = "unopposed"
 _NUMBER = re.compile(r"-?[\d.]+")
+_MAX_NOTES = 100  # some quote a cell, so their number has no natural bound
 _BID_DIGITS = 9  # as in the mechanism highest_bid
 # Two orders and one machine: their auction loads the compiled code.
 _WARM_UP = {"now": 0, "orders": [{"order": name, "step": 1, "machine": "M", "time": 1} for name in "AB"]}
@@ -84,8 +85,9 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         report: Report | None = None,
         say: Callable[[str], None] = lambda text: None,
         folder: Path | None = None,
+        notes: Iterable[str] = (),
     ) -> None:
-        """Start the bus and the agent processes; the arguments are those of `Deployment`."""
+        """Start the bus and the agent processes, as `Deployment` does. ``notes`` have already been shown."""
         self._rule = policy if isinstance(policy, Rule) else None
         hosted = None if isinstance(policy, Rule) else policy
         for name in ("drop", "delay", "partitions"):
@@ -107,6 +109,8 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._totals: Counter[str] = Counter()
         self._open_orders = 0
         self._malformed = ""  # the problem of the latest state, as first reported
+        self._say = say
+        self._announced = {_NUMBER.sub("", note) for note in notes}
         self._failing_since: float | None = None  # of the calls to `RunningShop.start`
 
     @property
@@ -132,6 +136,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             self._count(_Decision(observed), time.monotonic() - observed, started)
             return []
         self._malformed = ""
+        self._announce(state.notes)
         self._open_orders = state.num_orders
         decision = _Decision(time.monotonic() + self._timeout)
         decision.starts = self._dispatcher.decide(state, partial(self._choose, decision))
@@ -157,6 +162,13 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             malformed_states=self._totals["malformed"],
             open_orders=self._open_orders,
         )
+
+    def _announce(self, notes: Iterable[str]) -> None:
+        """Say each new kind of note on the reading of a state, such as that a column is ignored."""
+        for note in notes:
+            if (kind := _NUMBER.sub("", note)) not in self._announced and len(self._announced) < _MAX_NOTES:
+                self._announced.add(kind)
+                self._say(note)
 
     def _note_malformed(self, problem: str) -> None:
         """Count a malformed state. Warn once while a fault lasts, although its row and its times may move."""
@@ -209,7 +221,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         """Send the starts, and return whether they were accepted. The next state replaces a retry."""
         began, outage = time.monotonic(), self.options.outage
         try:
-            self._plant_thread.call(partial(self._shop.start, [start._asdict() for start in starts]), outage)
+            self._plant_thread.call(partial(self._shop.start, [start.as_start() for start in starts]), outage)
         except Exception as error:  # a user's shop may raise anything
             problem = f"{type(error).__name__}: {error}"
             self._failing_since = self._failing_since or began

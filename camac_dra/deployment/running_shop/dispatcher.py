@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 from itertools import compress
 
 import numpy as np
+import pandas as pd
 
 from camac_dra.deployment.running_shop.state import Operation, ShopState
 from camac_dra.environment.dynamics import World
@@ -20,6 +21,9 @@ from camac_dra.environment.scenarios.job_shop.order_book.features import describ
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Formula, Rule, rule_bids
 from camac_dra.environment.scenarios.job_shop.order_book.survey import RESERVE, Book
 from camac_dra.utils.shop import Shop
+
+_TOLERANCE = 1e-6  # in mean operation times
+_OVERDUE_FACTOR = 10.0  # on the longest operation
 
 
 @dataclass(frozen=True)
@@ -54,7 +58,8 @@ class Dispatcher:
         self._arrivals: dict[str, int] = {}  # the released orders' ranks
         self._declined: set[Operation] = set()  # the queues of the machines that stayed idle
         self._unstarted: set[Operation] = set()  # after the last starts
-        self._running: set[Operation] = set()  # after the last starts
+        self._running: dict[Operation, float] = {}  # after the last starts, with the most time left
+        self._last: ShopState | None = None
 
     def decide(self, state: ShopState, choose: Callable[[Auction], int]) -> list[Operation]:
         """Return the starts, all of waiting operations on idle machines, with no order or machine twice.
@@ -79,12 +84,18 @@ class Dispatcher:
     def _is_on_course(self, state: ShopState, shop: Shop, running: np.ndarray) -> bool:
         """Return whether the idle machines' reasons to wait still hold."""
         is_stopped = shop.available is not None and shop.available.any()
-        if is_stopped or not running.any() or not shop.time[running].all():
+        if self._last is None or is_stopped or not running.any() or not shop.time[running].all():
             return False
-        in_progress = set(compress(state.operations, running))
-        unstarted = set(state.operations) - in_progress
-        is_followed = in_progress <= self._running and unstarted.isdisjoint(self._running)
-        return is_followed and self._unstarted <= unstarted
+        in_progress = dict(zip(compress(state.operations, running), shop.time[running], strict=True))
+        unstarted = set(state.operations).difference(in_progress)
+        elapsed, tolerance = state.time_since(self._last), _TOLERANCE * shop.time.mean()
+        is_punctual = all(
+            elapsed + left <= self._running.get(operation, -np.inf) + tolerance
+            for operation, left in in_progress.items()
+        )
+        before, after = _priorities(self._last, 0.0).align(_priorities(state, elapsed), "inner")
+        is_followed = unstarted.isdisjoint(self._running) and self._unstarted <= unstarted
+        return is_followed and is_punctual and np.allclose(before, after, rtol=0.0, atol=tolerance)
 
     def _note_arrivals(self, released: list[str]) -> None:
         by_arrival = sorted(released, key=lambda name: self._arrivals.get(name, len(self._arrivals)))
@@ -117,17 +128,33 @@ class Dispatcher:
         is_declined = is_waiting & is_unstarted & ~np.isin(shop.machine, shop.machine[running])
         if shop.available is not None:
             is_declined &= shop.available[shop.machine] <= 0.0
-        self._declined, self._unstarted, self._running = (
-            set(compress(state.operations, mask)) for mask in (is_declined, is_unstarted, running)
-        )
+        self._declined = set(compress(state.operations, is_declined))
+        self._unstarted = set(compress(state.operations, is_unstarted))
+        self._running = dict(zip(compress(state.operations, running), _durations(shop)[running], strict=True))
+        self._last = state
+
+
+def _durations(shop: Shop) -> np.ndarray:
+    """Return the time (O,) of each option with its set-up."""
+    return shop.time if shop.setup is None else shop.time + shop.setup
+
+
+def _priorities(state: ShopState, clock: float) -> pd.DataFrame:
+    """Return the weight and the due date by order, on a clock that now shows ``clock``."""
+    assert state.shop is not None
+    shop = state.shop
+    due = np.inf if shop.due is None else shop.due + clock
+    return pd.DataFrame(
+        {"due": due, "weight": 1.0 if shop.weight is None else shop.weight}, list(shop.orders)
+    )
 
 
 def _with_overdue_estimates(shop: Shop) -> Shop:
-    """Let a running operation with no time left last as long as the longest, so that no machine awaits it."""
+    """Let a running operation with no time left last so long that no order or machine waits for it."""
     if shop.running is None:
         return shop
-    longest = (shop.time if shop.setup is None else shop.time + shop.setup).max() or 1.0
-    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), longest, shop.time))
+    estimate = _OVERDUE_FACTOR * (_durations(shop).max() or 1.0)
+    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), estimate, shop.time))
 
 
 def _settle(floor: Floor, book: Book, winner: int | None) -> None:

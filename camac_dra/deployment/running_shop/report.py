@@ -49,7 +49,9 @@ class ShopDeployed(Deployed):
         finding = Finding(
             self._subject(title),
             [f"The deployment made {summary.decisions:,} decisions."],
-            "Nothing was sent to the shop." if summary.shadow else "The starts were sent to the shop.",
+            "Nothing was sent to the shop."
+            if summary.shadow
+            else "The log says which starts the shop acknowledged.",
             self._cautions("bids"),
             [self._latency_fact(), (f"{summary.starts:,}", "starts advised")],
             sections,

@@ -38,6 +38,10 @@ class Operation(NamedTuple):
     step: Any
     machine: Any
 
+    def as_start(self) -> dict[str, Any]:
+        """Return the entry for `RunningShop.start`."""
+        return self._asdict()
+
 
 @dataclass(frozen=True)
 class ShopState:
@@ -59,6 +63,13 @@ class ShopState:
         timeline = None if self.shop is None else self.shop.timeline
         return timeline is None or bool(timeline.times_at(np.array([timeline.origin + 1.0]))[0] > 0.0)
 
+    def time_since(self, earlier: ShopState) -> float:
+        """Return the working time since an ``earlier`` state, or NaN if their clocks cannot be compared."""
+        if not isinstance(self.now, str) and not isinstance(earlier.now, str):
+            return self.now - earlier.now
+        ours, theirs = (None if state.shop is None else state.shop.timeline for state in (self, earlier))
+        return math.nan if ours is None or theirs is None else -ours.times_at(np.array([theirs.origin]))[0]
+
 
 def read_state(document: Any, options: ReadOptions | None = None) -> ShopState:
     """Return the state in a document of `RunningShop.state`.
@@ -69,12 +80,10 @@ def read_state(document: Any, options: ReadOptions | None = None) -> ShopState:
         TraceError: the state is malformed. The message names the row.
     """
     now, rows = _split(document)
-    options = options or ReadOptions()
+    options = replace(options or ReadOptions(), live=True)
     if isinstance(now, str):
         options = replace(options, now=now)
-    elif not (needless := options.given(DATE_OPTIONS)):
-        options = replace(options, numeric_clock=True)
-    else:
+    elif needless := options.given(DATE_OPTIONS):
         raise TraceError(f"--{needless[0]}: needs a date as 'now' in {_NAME}, got the number {now:g}")
     headings = list(dict.fromkeys(heading for row in rows for heading in row))
     if len(headings) > _MAX_COLUMNS or not all(isinstance(heading, str) for heading in headings):
@@ -112,6 +121,8 @@ def _has_only_machines(columns: dict[str, list[Any]], options: ReadOptions) -> b
     """Return whether each row describes another machine. Rows with unknown headings may be operations."""
     roles = {heading: role_of(heading, options) for heading in columns}
     if any(not all(map(_is_empty, columns[heading])) for heading in columns if roles[heading] in _WORK):
+        return False
+    if not all(roles.values()) and not {"family", "unavailable_until", "order"} & {*roles.values()}:
         return False
     machines = (columns[heading] for heading in columns if roles[heading] == "machine")
     return any(len(set(map(repr, cells))) == len(cells) for cells in machines)

@@ -46,7 +46,7 @@ def expand_lists(table: OrderTable) -> np.ndarray:
     if (counts > 1).any():
         table.warn(f"Cells such as {table.example('machine', counts > 1)} list alternative machines.")
     columns = {"machine": list(chain.from_iterable(machines))}
-    alone = {names[0] for names in machines if len(names) == 1}
+    alone = {names[0] for names in machines if len(names) == 1}.union(table.machine_cells["machine"])
     if only_listed := sorted(set(columns["machine"]) - alone):
         table.warn(f"These machines occur only in lists: {listed(only_listed)}.")
     for role in ("time", "setup"):
@@ -60,6 +60,8 @@ def expand_lists(table: OrderTable) -> np.ndarray:
 def _find_separators(table: OrderTable) -> dict[str, str]:
     """Return the separator of each machine cell that is a list, and warn of a name that resembles one."""
     machines = table.cells["machine"]
+    if table.options.live:  # a guess would depend on the other rows, and so change between states
+        return {cell: "|" for cell in machines.tolist() if "|" in cell}
     times = dict(zip(machines.tolist(), table.cells["time"].tolist(), strict=True))
     candidates = {cell: next((sign for sign in _SEPARATORS if sign in cell), "|") for cell in times}
     expects_lists = is_plural(table.headings["machine"])

@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-USE_ORDER_BOOK = (
-    "use `evaluate --checkpoint builtin:order_book --data FILE` or `--config own_shop --data FILE`"
-)
+USE_ORDER_BOOK = "use `schedule FILE --output plan.csv` or `--config own_shop --data FILE`"
 DATE_OPTIONS = ("now", "hours", "holidays", "time_zone")
 
 
@@ -24,7 +22,7 @@ class ReadOptions:
     hours: str | None = None  # the weekly working hours, such as "Mon-Fri 06:00-22:00"
     holidays: str | None = None  # such as "2024-12-25,2024-12-27..2024-12-31"
     time_zone: str | None = None  # of the working hours, and of dates without a UTC offset
-    numeric_clock: bool = False  # whether releases and due dates are numbers, even if they resemble dates
+    live: bool = False  # a running shop's state: it may lack work, and has no dates without ``now``
 
     def given(self, names: Iterable[str]) -> list[str]:
         """Return those of the options ``names`` that are set."""

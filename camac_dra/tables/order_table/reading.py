@@ -15,13 +15,20 @@ from camac_dra.tables.order_table.durations import read_durations
 from camac_dra.tables.order_table.headings import MOMENTS, columns_flag, is_per_piece, is_total, listed
 from camac_dra.tables.order_table.lists import expand_lists
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK
-from camac_dra.tables.order_table.state import add_machine_state, add_running, describe_machines
+from camac_dra.tables.order_table.state import (
+    add_machine_state,
+    add_running,
+    check_unread_state,
+    describe_machines,
+    running_marks,
+)
 from camac_dra.tables.order_table.steps import read_steps
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.timeline import Timeline
 
+_TIME_OF_DAY = r"(?:[01]?\d|2[0-3]):\d\d(?::\d\d)?"
 _IF_EMPTY = {"release": 0.0, "due": np.inf, "weight": 1.0}
 
 
@@ -51,7 +58,7 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     times, unit, timeline = _read_times(table, machines)
     unavailable_until = times.pop("unavailable_until", None)
     rows = rows.assign(**steps, **times)
-    rows["time"] *= _quantities(table, order)
+    rows["time"] *= np.where(running_marks(table), 1.0, _quantities(table, order))
     if "setup" in table:
         rows["setup"] = rows["setup"].fillna(0.0)
         if "family" in table:
@@ -91,11 +98,15 @@ def _read_times(
     if "unavailable_until" in table:
         clear_placeholders(machines, "unavailable_until")
     moments = {role: machines if role == "unavailable_until" else table for role in MOMENTS if role in table}
-    may_have_dates = not table.options.numeric_clock
+    may_have_dates = not table.options.live or table.options.now is not None
     dated = {role: source for role, source in moments.items() if may_have_dates and has_dates(source, role)}
     counted = {role: source for role, source in moments.items() if role not in dated}
     if may_have_dates:
         refuse_serial_dates(counted)
+    if table.options.now is not None:
+        rule = "could be a time of day or a duration (write a date, as in 2024-03-01T10:30, or a number)"
+        for role, source in counted.items():
+            source.refuse(source.cells[role].str.fullmatch(_TIME_OF_DAY), role, rule)
     if dated and table.options.plain:
         rule = f"must be a number in this scenario (for dates, {USE_ORDER_BOOK})"
         machines.refuse(machines.cells["unavailable_until"] != "", "unavailable_until", rule)
@@ -174,6 +185,7 @@ def _best_known(table: OrderTable, instance: pd.Series) -> pd.Series | float:
 def _note_unused_columns(table: OrderTable) -> None:
     if unused := table.unused_headings():
         table.warn(f"Ignored columns: {listed(unused)}.")
+    check_unread_state(table, unused)
     priorities = [heading for heading in unused if "prio" in heading.casefold()]
     if priorities and "due" in table and "weight" not in table:
         flag = columns_flag("weight", priorities[0])

@@ -6,18 +6,35 @@ Shapes: O rows of operations, with one machine each; K rows that describe a mach
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.order_table.headings import columns_flag
 from camac_dra.tables.order_table.table import OrderTable
-from camac_dra.utils.errors import did_you_mean
+from camac_dra.utils.errors import TraceError, did_you_mean
 from camac_dra.utils.schema.base import shown
 
 _YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
 _NO = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
+_STOP_BEGINS = r"(?i)(down|unavailable|maintenance|stop|blocked).*(from|since|start|begin)|^(from|since)$"
+_PROGRESS = r"(?i)status|^state$|progress|started|finished|completed|^done$"
+
+
+def check_unread_state(table: OrderTable, unused: Sequence[str]) -> None:
+    """Warn of ``unused`` headings that describe progress, and refuse those for the beginning of a stop."""
+    for heading in unused:
+        if "unavailable_until" in table and re.search(_STOP_BEGINS, heading):
+            raise TraceError(
+                f"{table.path}: {shown(heading)} is not supported, because stops must have begun by time 0. "
+                "Remove that column, and the later stops"
+            )
+        if "running" not in table and not table.options.plain and re.search(_PROGRESS, heading):
+            table.warn(
+                f"Every row is planned in full, whatever {shown(heading)} says. Remove finished steps, and "
+                "mark those in progress in a column running."
+            )
 
 
 def describe_machines(table: OrderTable, source: np.ndarray) -> OrderTable:
@@ -34,7 +51,7 @@ def describe_machines(table: OrderTable, source: np.ndarray) -> OrderTable:
     machines = table.with_cells(cells)
     if "running" in table:
         rule = "must be empty in a row without an order (mark the row of the operation)"
-        machines.refuse(_marks(machines) & (cells["order"] == ""), "running", rule)
+        machines.refuse(running_marks(machines) & (cells["order"] == ""), "running", rule)
     return machines
 
 
@@ -73,7 +90,7 @@ def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source
     Raises:
         TraceError: a mark is unknown, or the marks break a guarantee of `Shop`.
     """
-    if "running" not in table or not (running := _marks(table)).any():
+    if "running" not in table or not (running := running_marks(table)).any():
         return rows
     table.refuse(running & _is_listed(source), "machine", "must be a single machine in a running row")
     _refuse_second(table, running, order, "an order")
@@ -84,16 +101,18 @@ def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source
     if "release" in rows:
         rule = "must not mark an order that is released after time 0 (correct its release, or set --now)"
         table.refuse(running & (rows["release"] > 0.0), "running", rule)
-    left = "time per piece, times the pieces that are left" if "quantity" in table else "time that is left"
-    table.warn(f"Running operations: {running.sum():,}. Each stays on its machine, for the {left}.")
+    pieces = " It is for all pieces together." * ("quantity" in table)
+    table.warn(f"Running operations: {running.sum():,}. Their time is what is left.{pieces}")
     rows = rows.assign(running=running)
     if "setup" in rows:
         rows["setup"] = rows["setup"].mask(running, 0.0)
     return rows[running | ~(is_first & np.isin(order, order[running]))]
 
 
-def _marks(table: OrderTable) -> np.ndarray:
+def running_marks(table: OrderTable) -> np.ndarray:
     """Return whether each row is marked as running."""
+    if "running" not in table:
+        return np.zeros(len(table.cells), bool)
     cells = table.cells["running"].str.lower()
     running = cells.str.fullmatch(_YES).to_numpy(bool)
     rule = f"must be yes, no or empty (to leave the column out, pass {columns_flag('running')})"

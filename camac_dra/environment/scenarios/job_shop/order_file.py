@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import date
 from pathlib import Path
@@ -14,12 +14,13 @@ from pydantic import BeforeValidator, Field
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import Orders, read_orders, select_shops
-from camac_dra.utils.config.validation import checked
+from camac_dra.utils import shell
+from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop, tardiness
 
-_READING_OPTIONS = ("columns", "sheet", "time_unit", *DATE_OPTIONS)
+READING_OPTIONS = ("columns", "sheet", "time_unit", *DATE_OPTIONS)
 
 
 def _date_to_text(value: Any) -> Any:
@@ -72,12 +73,12 @@ class OrderFile(Section):
     def for_data(cls, problem: EnvironmentConfig, path: str) -> Self:
         """Return the options that read a whole ``--data`` file, given the arguments of `select_data`."""
         options = problem.held_out().dynamics.options
-        reading = {name: options[name] for name in _READING_OPTIONS if options.get(name) is not None}
+        reading = {name: options[name] for name in READING_OPTIONS if options.get(name) is not None}
         return checked(cls, {"orders": path, **reading}, "environment.dynamics.options")
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Report options that have no file or are invalid."""
-        for name in ("instances", *_READING_OPTIONS):
+        for name in ("instances", *READING_OPTIONS):
             if getattr(self, name) and self.orders is None:
                 yield name, f"needs orders beside it. For the test shops, set options.evaluation.{name}"
         if self.instances and len(set(self.instances)) < len(self.instances):
@@ -116,6 +117,26 @@ class OrderFile(Section):
             plain=self.plain,
             **{name: getattr(self, name) for name in DATE_OPTIONS},
         )
+
+
+def warn_of_dropped_options(source: str, stored: Mapping[str, Any], given: Collection[str]) -> None:
+    """Warn if a run's ``stored`` scenario options say how to read a table, and are not ``given`` again."""
+    missing = set(READING_OPTIONS).difference(given)
+    if dropped := {name: value for name, value in stored.items() if value and name in missing}:
+        warn_once(
+            f"{source} is read without the stored {_as_arguments(dropped)}. Pass again what still applies."
+        )
+
+
+def _as_arguments(options: Mapping[str, Any]) -> str:
+    words = []
+    for name, value in options.items():
+        if isinstance(value, Mapping):
+            parts = [f"{role}={heading or ''}" for role, heading in value.items()]
+        else:
+            parts = list(map(str, value if isinstance(value, list) else [value]))
+        words += [f"--{name}", ",".join(parts)]
+    return shell.join(words)
 
 
 def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[str, ...]:

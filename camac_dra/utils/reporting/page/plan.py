@@ -141,6 +141,7 @@ def _operations(schedule: Schedule, axis: NumberAxis, orders: Sequence[_Order]) 
     shop, setups = schedule.shop, schedule.setups
     start, end = schedule.spans.T
     starts, ends = axis.texts(start), axis.texts(end, ends=True)
+    starts = np.where(schedule.trails_work, ends, starts).tolist()
     left, right = axis.percent(schedule.spans).T
     widths = np.round(right - left, 4)
     setup_widths = np.round(100.0 * setups / np.where(end > start, end - start, np.inf), 1)

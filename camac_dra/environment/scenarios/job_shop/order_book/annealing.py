@@ -44,10 +44,11 @@ class Situation(NamedTuple):
     options: Any  # (O,) the floor's
     ready: np.ndarray  # (N,)
     due: np.ndarray  # (N,)
-    weight: np.ndarray  # (N,) with mean 1
+    weight: np.ndarray  # (N,) typically 1
     free: np.ndarray  # (M,)
     family: np.ndarray  # (M,)
     has_due_dates: bool
+    running_until: float  # the latest end of the operations that have begun
 
 
 class Margins(NamedTuple):
@@ -121,12 +122,13 @@ def _cost(plan: Any, situation: Situation, margins: Margins, scratch: _Scratch) 
         duration = setup_after(option, family[option.machine]) + option.time
         ready[entry.order] = free[option.machine] = entry.start + duration
         family[option.machine] = option.family
-    tardiness = makespan = extra = 0.0
+    tardiness = extra = 0.0
+    makespan = situation.running_until
     for order, end in enumerate(ready):
         tardiness += situation.weight[order] * max(margins.stretch * end - situation.due[order], 0.0)
+        makespan = max(makespan, end)
         extra += margins.flow_time * end
     for end in free:
-        makespan = max(makespan, end)
         extra += margins.machine_time * end
     return extra + (tardiness if situation.has_due_dates else makespan)
 

@@ -102,6 +102,7 @@ class RollingPlan:
             free=world["free"][env] - clock,
             family=world["family"][env],
             has_due_dates=bool(world["has_due_dates"][env]),
+            running_until=float(world["ready"][env].max() - clock),
         )
 
     def _cells(self, options: np.ndarray) -> np.ndarray:
