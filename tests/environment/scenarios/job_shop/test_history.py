@@ -43,7 +43,7 @@ def test_a_later_half_without_releases_gets_the_lead_time_of_the_earlier_one(tmp
 @pytest.mark.parametrize(
     ("column", "values", "message"),
     [
-        ("due", [5, 5], "cannot be divided.*builtin:order_book"),
+        ("due", [5, 5], "cannot be divided.*use the command schedule"),
         ("release", [0] * 9 + [5], "cannot be divided.*20 % of the orders"),
         ("release,due", ["0,", "5,9"], "only its later half has due dates"),
         ("instance,due", ["may,3", "june,"], "only its earlier half has due dates"),
