@@ -271,7 +271,7 @@ class Benchmark(Resumable):
                 output,
             ),
         }
-        commands["evaluate"] += ("--quiet", f"--training.output_dir={self.output}", "--training.report=false")
+        commands["evaluate"] += ("--quiet", "--training.report=false")
         turns = [
             {name: measure_command(*words) for name, words in commands.items()}
             for _ in range(1 if self.quick else 5)
