@@ -10,11 +10,14 @@ from bisect import bisect
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import pairwise
+from typing import TYPE_CHECKING
 
 import numpy as np
-import pandas as pd
 
 from camac_dra.utils.errors import TraceError
+
+if TYPE_CHECKING:  # a training that reads no table loads this module too, and must not wait for pandas
+    import pandas as pd
 
 Zone = tzinfo | str  # or its name, such as "Europe/Berlin" or "UTC+01:00"
 
@@ -68,6 +71,8 @@ class Timeline:
         Raises:
             TraceError: a date is centuries from time 0.
         """
+        import pandas as pd
+
         seconds = np.asarray(times, float) * self.unit
         known = np.isfinite(seconds)
         result = np.full(len(seconds), np.nan)
@@ -129,6 +134,8 @@ def clock_times(moments: np.ndarray, zone: Zone | None) -> np.ndarray:
 
 def _clock_changes(zone: Zone, moments: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the instants (C,) of the changes around ``moments``, and the UTC offsets (C + 1,)."""
+    import pandas as pd
+
     rules = pd.Timestamp(0, tz=zone).tzinfo
 
     def offset_at(moment: int) -> float:
