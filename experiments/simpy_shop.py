@@ -133,7 +133,7 @@ class SimPyShop:
         return {"now": now, "orders": rows}
 
     def start(self, starts: list[dict[str, Any]]) -> None:
-        """Pass advice to the foreman, who sometimes prefers the order that has waited longest."""
+        """Apply the advice, which the foreman sometimes overrides with the longest-waiting order."""
         for start in starts:
             machine = self.machines[start["machine"]]
             if self._rng.random() >= self._faults:

@@ -1,4 +1,4 @@
-"""Dispatching of a running shop: its state is read, its orders bid, and it is told what to start where."""
+"""Dispatching of a running shop: auctions in its present state decide the operations to start."""
 
 from camac_dra.deployment.running_shop.deploy import ShopRequest, deploy_shop
 from camac_dra.deployment.running_shop.dispatcher import Auction, Dispatcher
