@@ -12,9 +12,11 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.deployment.runtime.deployment import Deployment
+from camac_dra.environment.rewards.metrics import SHARED_METRICS
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.report import _learning_sections
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
@@ -66,18 +68,51 @@ def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
 
     events = EventAccumulator(str(run)).Reload()
     assert [point.step for point in events.Scalars("0_overview/0_gap")] == list(range(0, 8001, 800))
-    for name in ("rate", "fairness", "gave_way"):
-        assert 0.0 < events.Scalars(f"conflicts/{name}")[-1].value <= 1.0 + 1e-6
-    for rival in ("tabu", stored["verdict"]["rival"]):
-        assert (
-            len(EventAccumulator(str(run / f"best_rule_{rival}")).Reload().Scalars("0_overview/0_gap")) == 2
-        )
+    assert 0.0 < events.Scalars("conflicts/rate")[-1].value < 1.0
+    for rival in ("best_search_tabu", f"best_rule_{stored['verdict']['rival']}"):
+        assert len(EventAccumulator(str(run / rival)).Reload().Scalars("0_overview/0_gap")) == 2
 
     schedule = tmp_path / "schedule.csv"
     command("evaluate", "--checkpoint", run, "--heuristics", "none", "--schedule", schedule)
     checked = checked_makespans(root / "camac_dra/environment/data/job_shop/taillard.csv.gz", schedule)
     assert checked["trained"] == {shop["name"]: shop["makespans"]["trained"] for shop in stored["instances"]}
     assert read_rows(run / "deployed" / "schedule.csv") == read_rows(schedule)[:225]
+
+
+@pytest.mark.smoke
+def test_no_curve_of_the_main_job_is_constant_or_a_copy(trained):
+    run = trained[0]
+    events = EventAccumulator(str(run)).Reload()
+    curves = {tag: tuple(point.value for point in events.Scalars(tag)) for tag in events.Tags()["scalars"]}
+    assert [tag for tag, values in curves.items() if len(set(values)) == 1] == []
+    assert len(set(curves.values())) == len(curves) <= 25
+    assert curves["0_overview/5_utilisation"][-1] > 0.5
+    assert curves["0_overview/6_waited"][-1] > 1.0
+    deployed = EventAccumulator(str(run / "deployed")).Reload().Tags()["scalars"]
+    assert {tag for tag in deployed if not tag.startswith("processes/")} == {
+        "allocation/over_capacity",
+        "decision/latency",
+        "decision/step_seconds",
+    }
+    stored = json.loads((run / "metrics.json").read_text())
+    assert stored["curves"]["agent_steps"][-1] < 2 * stored["curves"]["env_steps"][-1]  # of 6 agents
+    assert {*SHARED_METRICS, "value_loss"} <= {*stored["curves"]}
+    assert {*SHARED_METRICS, "score", "avg_reward"} <= {*stored["evaluations"][-1]}
+
+
+@pytest.mark.smoke
+def test_the_report_draws_the_validation_gap_in_per_cent(trained):
+    run = trained[0]
+    policy = load_policy(run)
+    validations = json.loads((run / "metrics.json").read_text())["evaluations"]
+    scores = [(row["episodes"], row["score"]) for row in validations]
+    (section,) = _learning_sections(scores, policy.config)
+    (line,) = section.curves.lines
+    assert line.y == pytest.approx([100.0 * row["gap"] for row in validations])
+    assert line.label == "gap to a lower bound (%)"
+    assert (
+        f"Validation {line.label} by number of training episodes; lower" in (run / "report.html").read_text()
+    )
 
 
 def test_the_untrained_agents_are_those_at_step_zero(trained):

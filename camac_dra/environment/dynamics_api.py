@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.rewards.metrics import SHARED_METRICS
 from camac_dra.environment.score_metric import EFFICIENCY, REWARD, ScoreMetric
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
@@ -69,6 +70,8 @@ class Dynamics(ABC):
         makes_schedules: whether this is a `ShopScenario`, whose policies are judged by their `schedules`.
         has_uneven_returns: whether the scale of the returns differs widely between episodes. `PPOAuctions`
             then standardises each problem's advantages separately.
+        shared_metrics: those of the metrics that all scenarios share which are meaningful in this one, such
+            as ``("utilisation", "jain")``; None for all. TensorBoard shows only these and the `figures`.
         closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
@@ -87,6 +90,7 @@ class Dynamics(ABC):
     length_option: ClassVar[str | None] = None
     makes_schedules: ClassVar[bool] = False
     has_uneven_returns: ClassVar[bool] = False
+    shared_metrics: ClassVar[tuple[str, ...] | None] = None
     closing_advice: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
@@ -103,6 +107,12 @@ class Dynamics(ABC):
             )
         if self.has_price_trace and not self.has_patience:
             raise ConfigurationError(f"{type(self).__name__}.has_price_trace needs a subclass of Queues")
+        if not set(self.shared_metrics or ()) <= set(SHARED_METRICS):
+            raise ConfigurationError(
+                f"{type(self).__name__}.shared_metrics: must be a tuple of names from "
+                f"{', '.join(SHARED_METRICS)}, got {self.shared_metrics!r}. A scenario's own figures are "
+                "always shown"
+            )
         for setting, names in (
             ("agent_names", problem.agent_names),
             ("resource_limits", problem.resource_ids),
@@ -248,7 +258,7 @@ class Dynamics(ABC):
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return scenario-specific episode metrics, (B,) each, such as a makespan or a profit.
 
-        They are reported alongside the metrics that all scenarios share.
+        They are reported alongside the metrics that all scenarios share, and replace those of the same name.
         """
         return {}
 

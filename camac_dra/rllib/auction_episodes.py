@@ -20,6 +20,7 @@ from scipy.sparse.csgraph import connected_components
 from camac_dra.rllib.episodes import LOWER_BIDS, LacksEpisodeData, RowCount
 
 SCORES = "scores"  # column: the network's output at sampling time
+NUM_BIDS = "num_bids_sampled"  # metric of an env runner: the agent steps that were really made
 _MIN_SPREAD = 0.02  # of the mean over the problems; keeps rounding errors and trifles small
 
 

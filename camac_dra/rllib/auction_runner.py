@@ -24,6 +24,7 @@ from ray.rllib.utils.metrics import (
 from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.auction_episodes import (
+    NUM_BIDS,
     AuctionEpisodes,
     Bids,
     conflict_columns,
@@ -101,7 +102,11 @@ class AuctionEnvRunner(ArrayEnvRunner):
         return core
 
     def _play(self, core: VectorEnvironment, explore: bool) -> AuctionEpisodes:
-        """Play one episode in every environment. It always counts as ``episode_length`` steps."""
+        """Play one episode in every environment, and log the number of bids as `NUM_BIDS`.
+
+        RLlib sizes batches and schedules by its own counters, which must not depend on the bids. There, an
+        episode always counts as ``episode_length`` steps of all agents.
+        """
         steps: list[Bids] = []
         rewards = []
         while not steps or core.state.time:  # the environment resets itself
@@ -115,6 +120,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         num_steps = core.episode_length * self.num_envs
         by_agent = [num_steps] * core.num_agents
         self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
+        self.metrics.log_value(NUM_BIDS, len(bids.score), reduce="sum")
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
         return AuctionEpisodes(columns, num_steps, self._policy)
 

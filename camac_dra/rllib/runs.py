@@ -21,6 +21,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import PolicyMapping
+from camac_dra.rllib.auction_episodes import NUM_BIDS
 from camac_dra.rllib.internals import healthy_actors
 from camac_dra.rllib.learners import LOG_TEMPERATURES
 from camac_dra.rllib.processes import AlgorithmProcesses, processes_that_fit
@@ -138,7 +139,7 @@ class RLlibTraining:
             self.returns = np.array([[agent_returns.get(agent, 0.0) for agent in self.team.agent_ids]])
         self.counters.iterations += 1
         self.counters.env_steps += int(runner_results.get("num_env_steps_sampled", 0))
-        self.counters.agent_steps += int(sum(runner_results.get("num_agent_steps_sampled", {}).values()))
+        self.counters.agent_steps += _agent_steps(runner_results)
         self.counters.episodes += len(self.episodes)
         learners = {
             policy: {
@@ -321,6 +322,11 @@ class _SeededBuffer(MultiAgentEpisodeReplayBuffer):
 
     def sample(self, *args: Any, **options: Any) -> Any:
         return super().sample(*args, **{"modules_to_sample": sorted(self.get_module_ids()), **options})
+
+
+def _agent_steps(results: Mapping[str, Any]) -> int:
+    """Return the actions that agents took. In auctions, RLlib's own count is only nominal."""
+    return int(results.get(NUM_BIDS, sum(results.get("num_agent_steps_sampled", {}).values())))
 
 
 def _logged_items(results: Mapping[str, Any], key: str) -> list[Any]:

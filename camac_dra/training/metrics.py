@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -126,6 +126,7 @@ def _to_float(name: str, value: Any) -> float:
 
 
 CONFLICTS = "conflicts"  # key of an iteration's result: the metrics of RLlib's `ConflictResolution`
+_CONFLICT_SOURCES = {"rate": "conflict_rate", "fairness": "jain", "gave_way": "granted"}
 LAG = "off_policy_lag"  # mean lag of the sampling weights, in updates
 LEARNER_METRICS = (  # the update metrics that are logged as curves
     *("loss", "policy_loss", "value_loss", "entropy", "explained_variance", "kl_from_sampling"),
@@ -317,11 +318,15 @@ def iteration_row(
     return row
 
 
-def conflict_scalars(result: Mapping[str, Any]) -> Row:
-    """Return an iteration's `CONFLICTS` by TensorBoard tag, with ``gave_way`` averaged over the agents."""
+def conflict_scalars(result: Mapping[str, Any], shows: Callable[[str], bool]) -> Row:
+    """Return an iteration's `CONFLICTS` by TensorBoard tag, with ``gave_way`` averaged over the agents.
+
+    Each is left out unless the run ``shows`` the episode metric that it comes from.
+    """
     return {
         f"{CONFLICTS}/{name}": float(np.mean([*value.values()]) if isinstance(value, Mapping) else value)
         for name, value in result.get(CONFLICTS, {}).items()
+        if shows(_CONFLICT_SOURCES.get(name, name))
     }
 
 

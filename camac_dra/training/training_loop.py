@@ -16,13 +16,9 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
+from camac_dra.training.evaluation.curve_selection import TRAINING_REWARD
 from camac_dra.training.evaluation.episodes import validation_episodes
-from camac_dra.training.evaluation.overview import (
-    TRAINING_REWARD,
-    overview_scalars,
-    plan_preview,
-    preview_due,
-)
+from camac_dra.training.evaluation.overview import plan_preview, preview_due
 from camac_dra.training.evaluation.progress import validation_progress
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
@@ -120,6 +116,7 @@ class TrainingLoop:
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
         self._folder = run
         self._display = display
+        self._curves = self.task.curves()
         self._total = total_env_steps(config)
         self._events: EventWriter | None = None
         self._session_start = time.monotonic()
@@ -225,7 +222,7 @@ class TrainingLoop:
         )
         chosen = self.config.model_dump(exclude_defaults=True, exclude={"training": {"name", "output_dir"}})
         settings = {f"{part}.{name}": value for part in chosen for name, value in chosen[part].items()}
-        self._events.add_settings(settings, self._config_text, ["evaluation/score"])
+        self._events.add_settings(settings, self._config_text, [f"evaluation/{self._curves.objective}"])
         if self._is_rescored:
             rescore_checkpoints(self._run.checkpoints.folder, self.task.rescored)
         self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
@@ -386,12 +383,12 @@ class TrainingLoop:
         score = self.task.training_score(row)
         waiting = result.get(WAITING_SHARE)
         self._events.add_scalars(
-            {f"training/{name}": value for name, value in scalars.items()}
+            self._curves.scalars("training", scalars)
             | {"timing/agent_steps_per_second": rate}
             | ({} if waiting is None else {f"timing/{WAITING_SHARE}": waiting})
             | ({} if score is None else {TRAINING_REWARD: score})
             | self._record_breakdown(result)
-            | conflict_scalars(result),
+            | conflict_scalars(result, self._curves.shows),
             counters["env_steps"],
         )
         self._preview(before["env_steps"])
@@ -457,7 +454,8 @@ class TrainingLoop:
             agent_metrics := agent_breakdown(team.agent_ids, self.algorithm.returns)
         ):
             self.history.by_agent = agent_metrics
-            curves |= breakdown_scalars("agent", team.agent_ids, agent_metrics)
+            if self._curves.shows("reward"):
+                curves |= breakdown_scalars("agent", team.agent_ids, agent_metrics)
         return curves
 
     def _try_evaluate(self) -> bool:
@@ -475,11 +473,10 @@ class TrainingLoop:
         progress = {"iteration": counters.iterations, "env_steps": counters.env_steps}
         self.history.add_evaluation({**progress, "episodes": counters.episodes, **measures})
         if self._events is not None:
-            scalars = {
-                f"evaluation/{name}": value for name, value in measures.items() if isinstance(value, float)
-            }
+            numbers = {name: value for name, value in measures.items() if isinstance(value, float)}
+            scalars = self._curves.scalars("evaluation", numbers)
             if self._shows_validations:
-                scalars |= overview_scalars(measures)
+                scalars |= self._curves.overview(measures)
             self._events.add_scalars(scalars, counters.env_steps)
         return True
 
@@ -525,8 +522,7 @@ class TrainingLoop:
         envs = self.algorithm.num_envs
         return (
             f"Training {len(self.algorithm.team.agent_ids)} agents {self.task.describe()}, "
-            f"{envs} environment{'s' * (envs > 1)} {where}, {training.num_episodes} "
-            f"episodes of {environment.max_episode_length} steps"
+            f"{envs} environment{'s' * (envs > 1)} {where}, {self.task.describe_episodes()}"
         )
 
     def _on_stop_signal(self) -> None:

@@ -1,6 +1,7 @@
 """The auction as an action distribution of RLlib's PPO."""
 
 from functools import partial
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -118,6 +119,17 @@ def test_the_rollouts_that_share_a_baseline_play_one_shop():
     times = runner.env.core.state.world["times"].reshape(4, 3, -1)  # as in rollout_advantages
     assert (times == times[0]).all()
     assert len(np.unique(times[0], axis=0)) == 3
+
+
+def test_bids_are_counted_beside_the_nominal_steps_that_size_a_batch(monkeypatch):
+    runner = AuctionEnvRunner(config=configured(shop()))
+    scores = Mock(wraps=runner._scores)
+    monkeypatch.setattr(runner, "_scores", scores)
+    runner.sample(num_episodes=8)
+    num_bids = sum(len(call.args[1]) for call in scores.call_args_list)
+    nominal = sum(runner.metrics.peek("num_agent_steps_sampled").values())
+    assert nominal == 8 * 24 * 6  # episodes, steps and agents
+    assert 0 < runner.metrics.peek("num_bids_sampled") == num_bids < nominal / 2
 
 
 def test_the_probability_ratio_is_one_before_the_first_update():

@@ -19,7 +19,7 @@ from camac_dra.deployment.runtime.connection import close_plant, describe_plant,
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
-from camac_dra.deployment.runtime.reporter import Reporter
+from camac_dra.deployment.runtime.reporter import FLOW_TAGS, SHADOW_TAGS, Reporter
 from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
@@ -127,7 +127,10 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, folder)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        report = Reporter(say, steps, learning, writer)
+        omitted = () if request.options.shadow else SHADOW_TAGS
+        if dynamics_class(held_out).makes_schedules:
+            omitted += FLOW_TAGS
+        report = Reporter(say, steps, learning, writer, omitted)
         deployment = stack.enter_context(
             Deployment(
                 plant,

@@ -12,6 +12,10 @@ from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWrite
 REWARD = "environment/reward"  # the tag of a step's total reward in a third-party environment
 OPEN_ORDERS = "shop/open_orders"  # the tag of their number in a running shop
 _PLOTTED = ("granted/", "applied/", REWARD, OPEN_ORDERS)
+SHADOW_TAGS = ("applied/", "allocation/shadow_gain")  # otherwise a copy of the grants, and 0
+# A shop's decisions are its conflicts, each grants whole machines, and its reward comes at the end.
+FLOW_TAGS = ("granted/", "applied/", "allocation/conflict", "allocation/jain", "allocation/reward")
+_TRAFFIC_TAGS = ("bus/", "decision/")  # many deployments exchange no messages
 _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
 
 
@@ -28,12 +32,16 @@ class Reporter:
         steps: int | None,
         learning: LearningStore | None,
         writer: EventWriter | None,
+        omitted: tuple[str, ...] = (),
     ) -> None:
+        """Log no tag that starts with one of ``omitted``, and traffic only from its first occurrence."""
         self.figures: deque[Mapping[str, float]] = deque(maxlen=_MAX_PLOTTED_DECISIONS)
         self._say = say
         self._of_total = "" if steps is None else f" of {steps}"
         self._learning = learning
         self._writer = writer
+        self._omitted = omitted
+        self._has_been_nonzero: set[str] = set()
         self._last_line = time.monotonic()
 
     def __call__(self, step: int, metrics: dict[str, float]) -> None:
@@ -43,7 +51,13 @@ class Reporter:
             self._last_line = time.monotonic()
             self._say(f"{step + 1}{self._of_total} decisions: {self._format_progress(metrics)}")
         if self._writer is not None:
-            self._writer.add_scalars(metrics, step)
+            self._has_been_nonzero.update(tag for tag, value in metrics.items() if value)
+            self._writer.add_scalars({tag: metrics[tag] for tag in metrics if self._is_logged(tag)}, step)
+
+    def _is_logged(self, tag: str) -> bool:
+        if tag.startswith(_TRAFFIC_TAGS):
+            return tag in self._has_been_nonzero
+        return not tag.startswith(self._omitted)
 
     def _format_progress(self, metrics: Mapping[str, float]) -> str:
         if self._learning is not None:

@@ -102,6 +102,7 @@ class Manufacturing(Dynamics):
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
     num_features = 10
+    shared_metrics = ()  # they count steps, which are events here
     closing_advice = (
         "To minimise the makespan without machine failures, the job shop does better",
         "--config job_shop",

@@ -7,10 +7,9 @@ runs in the same chart.
 from __future__ import annotations
 
 import shutil
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
@@ -27,22 +26,7 @@ from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
-GROUP = "0_overview"  # sorts before all other tags
-TRAINING_REWARD = f"{GROUP}/4_training_reward"
-_TAGS = {
-    "gap": f"{GROUP}/0_gap",
-    "tardiness": f"{GROUP}/0_tardiness",
-    "score": f"{GROUP}/1_score",
-    "cost": f"{GROUP}/2_cost",
-    "lost_share": f"{GROUP}/3_lost_share",
-}
-_RIVAL_PREFIX = "best_rule_"
-_DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
-
-
-def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
-    """Return an evaluation's main metrics as a mapping from TensorBoard tags to values."""
-    return {tag: round(measures[name], _DECIMALS) for name, tag in _TAGS.items() if name in measures}
+_RIVAL_PREFIXES = ("best_rule_", "best_search_")  # of their folders; see `Task.baseline_kind`
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
@@ -83,7 +67,7 @@ def plan_preview(
     def result() -> dict[str, float]:
         with suppress(OutOfTimeError):
             metrics, score = planned()
-            return overview_scalars({**metrics, "score": score})
+            return task.curves().overview({**metrics, "score": score})
         return {}
 
     return result
@@ -114,8 +98,9 @@ def write_references(
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
-    for earlier in run.glob(f"{_RIVAL_PREFIX}*"):  # an earlier comparison may have had another rival
-        shutil.rmtree(earlier, ignore_errors=True)
+    for prefix in _RIVAL_PREFIXES:  # an earlier comparison may have had another rival
+        for earlier in run.glob(f"{prefix}*"):
+            shutil.rmtree(earlier, ignore_errors=True)
     for rule in rules:
         _write_reference(task, rule, run, steps, background)
 
@@ -130,8 +115,8 @@ def _write_reference(
         return
     if metrics is None:
         return
-    scalars = overview_scalars(metrics)
-    folder = run / f"{_RIVAL_PREFIX}{rule}"
+    scalars = task.curves().overview(metrics)
+    folder = run / f"best_{task.baseline_kind(rule)}_{rule}"
     with output_errors(folder):
         folder.mkdir(exist_ok=True)
     with closing(EventWriter(folder, purge_step=0)) as events:

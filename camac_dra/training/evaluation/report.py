@@ -10,10 +10,12 @@ import numpy as np
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.result import ComparisonResult
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.reporting.page import Curves, Line, Page, PageSection
 from camac_dra.utils.schema import Config
 
+_SCORE = ScoreMetric("score", "max")
 _CONVERGED_SHARE = 0.95  # share of the total improvement at which training counts as converged
 
 
@@ -47,7 +49,7 @@ def build_comparison_page(
         cautions=[*getattr(policy, "caveats", ()), *caveats, *finding.cautions],
         sections=[
             *finding.sections,
-            *_learning_sections(scores, ScoreMetric.of(config.environment)),
+            *_learning_sections(scores, config),
             *appendix,
         ],
     )
@@ -59,9 +61,7 @@ def build_comparison_page(
     )
 
 
-def _learning_sections(
-    scores: Sequence[tuple[int, float]], metric: ScoreMetric | None
-) -> Iterator[PageSection]:
+def _learning_sections(scores: Sequence[tuple[int, float]], config: Config) -> Iterator[PageSection]:
     """Yield a section with the learning curve, if there are at least two scores."""
     if len(scores) < 2:
         return
@@ -70,15 +70,14 @@ def _learning_sections(
     enough = int(np.argmax(gained >= _CONVERGED_SHARE * gained[-1]))
     if gained[-1] <= 0.0:
         heading = "Further training did not improve the agents"
-        text = "No evaluation scored higher than the first."
+        text = "No evaluation was better than the first."
     elif enough == len(scores) - 1:
         heading = "The last evaluation scored highest"
         text = "Longer training (training.num_episodes) may improve the agents."
     else:
         heading = f"{episodes[enough]:,.0f} training episodes were enough"
         text = f"Training ran for {episodes[-1]:,.0f} episodes, but the extra episodes barely helped."
-    caption = "Validation score by number of training episodes."
-    if metric is not None:
-        caption = f"Validation {metric.key} by number of training episodes; {metric.direction}."
-        values = values / metric.factor
-    yield PageSection(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
+    axis = task_for(config, probe=False).score_axis() or _SCORE
+    caption = f"Validation {axis.key} by number of training episodes; {axis.direction}."
+    line = Line(axis.key, values / axis.factor, episodes)
+    yield PageSection(heading, [text], Curves("learning", caption, [line]))

@@ -231,7 +231,9 @@ class BenchmarkResults:
             group = _curve_bands([row for row in self.curves if row["scenario"] == scenario])
             lines = _chart_lines(group, names, "episodes", "earned")
             curves = Curves(
-                f"learning_{scenario}", "Validation result by number of training episodes.", lines
+                f"learning_{scenario}",
+                "Validation score by number of training episodes; higher is better.",
+                lines,
             )
         cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
         dots = [

@@ -11,6 +11,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
+from camac_dra.environment.scenarios.job_shop.metrics import floor_metrics
 from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
@@ -26,6 +27,7 @@ class ShopScenario(Dynamics):
     """
 
     makes_schedules = True
+    shared_metrics = ("utilisation", "waited", "conflict_rate")
 
     @classmethod
     def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
@@ -74,6 +76,7 @@ class ShopScenario(Dynamics):
         return world | {
             "best": np.array([shop.reference for shop in self.shops]),
             "gap_origin": np.array([shop.gap_origin for shop in self.shops]),
+            "num_machines": np.array([len(shop.machines) for shop in self.shops]),
         }
 
     @abstractmethod
@@ -88,8 +91,11 @@ class ShopScenario(Dynamics):
         """Return None: the real times are drawn at reset."""
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the makespan, and its relative excess over `Shop.reference`."""
-        return {"makespan": world["clock"], "gap": gap(world["clock"], world["best"], world["gap_origin"])}
+        """Return the makespan, its relative excess over `Shop.reference`, and the `floor_metrics`."""
+        return {"makespan": world["clock"], "gap": self._gaps(world), **floor_metrics(world)}
+
+    def _gaps(self, world: World) -> np.ndarray:
+        return gap(world["clock"], world["best"], world["gap_origin"])
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""

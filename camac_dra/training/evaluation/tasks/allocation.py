@@ -10,13 +10,14 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
-from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
+from camac_dra.environment.score_metric import EFFICIENCY, REWARD, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import CUSTOM_AUCTION_CAVEAT, Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
+from camac_dra.training.evaluation.curve_selection import CurveSelection
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     deciding_metric,
@@ -43,7 +44,7 @@ from camac_dra.training.starting_weights import has_starting_weights, with_start
 from camac_dra.utils.config.code_settings import find_code_settings
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import CamacError, OutOfTimeError
-from camac_dra.utils.schema.algorithms import bidding_spec
+from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec
 from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 if TYPE_CHECKING:
@@ -99,6 +100,19 @@ class AllocationTask(Task):
         """Return the `deciding_metric`, unless it is the objective."""
         metric = deciding_metric(self.config.environment)
         return None if metric == EFFICIENCY else metric
+
+    def curves(self) -> CurveSelection:
+        """Return the metrics that the scenario declares."""
+        return CurveSelection(
+            dynamics_class(self.config.environment).shared_metrics,
+            self.scenario_metric(),
+            has_critic=self.config.learns != AUCTION_PPO,
+        )
+
+    def score_axis(self) -> ScoreMetric | None:
+        """Return the `scenario_metric`, unless it is the reward."""
+        metric = self.scenario_metric()
+        return super().score_axis() if metric in (None, REWARD) else metric
 
     def check_env(self, env: VectorMultiAgentEnvironment) -> None:
         """Reject an unknown ``environment.score_metric``. Only a played episode shows the metrics."""

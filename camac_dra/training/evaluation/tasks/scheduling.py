@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Literal
 
 from camac_dra.environment.dynamics import dynamics_class
-from camac_dra.environment.score_metric import GAP, TARDINESS
+from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
 from camac_dra.training.evaluation.episodes import EvaluationResult
@@ -30,8 +30,24 @@ class SchedulingTask(AllocationTask):
             return ""
         if (metric := self.scenario_metric()) and metric.key != GAP.key:
             return f"validation {metric.label} {validation[metric.key]:.4g}"
-        reference = " to a lower bound" * (_options(self.config.environment).orders is None)
-        return f"validation gap{reference} {100.0 * validation['gap']:.1f} %"
+        return f"validation {self._gap_label()} {100.0 * validation['gap']:.1f} %"
+
+    def score_axis(self) -> ScoreMetric | None:
+        """Show a gap in per cent, and name its reference."""
+        metric = super().score_axis()
+        return ScoreMetric(f"{self._gap_label()} (%)", "min") if metric == GAP else metric
+
+    def _gap_label(self) -> str:
+        return "gap" + " to a lower bound" * (_options(self.config.environment).orders is None)
+
+    def describe_episodes(self) -> str:
+        """Omit the length, which depends on the bids."""
+        return f"{self.config.training.num_episodes} episodes"
+
+    def baseline_kind(self, name: str) -> Literal["rule", "search"]:
+        """Call a central planner a search, as the table does."""
+        heuristic = self.heuristics().get(name)
+        return "search" if heuristic is not None and heuristic.central else "rule"
 
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the numbers of baselines and shops."""
@@ -71,7 +87,7 @@ class SchedulingTask(AllocationTask):
 
 
 class OrderBookTask(SchedulingTask):
-    """A shop in which one machine at a time is on offer, and episodes have no fixed length."""
+    """A shop in which one machine at a time is on offer, and agents bid for changing orders."""
 
     def describe(self) -> str:
         """Name the training shops."""

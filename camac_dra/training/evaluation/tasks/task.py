@@ -7,10 +7,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, ClassVar, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
+from camac_dra.training.evaluation.curve_selection import CurveSelection
 from camac_dra.training.evaluation.cut_off import describe_unplayed
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit
 from camac_dra.training.evaluation.workers.spreading import Planned
@@ -79,6 +80,14 @@ class Task(ABC):
         """Return the metric that ranks policies in place of ``efficiency``, if there is one."""
         return None
 
+    def curves(self) -> CurveSelection:
+        """Return the metrics that TensorBoard shows."""
+        return CurveSelection()
+
+    def score_axis(self) -> ScoreMetric | None:
+        """Return the label and the scale on which readers get validation scores; None for plain scores."""
+        return ScoreMetric.of(self.config.environment)
+
     def return_score(self, metrics: Mapping[str, Any]) -> float | None:
         """Return the score of an evaluation's mean ``metrics``, if a third-party team's return decides it.
 
@@ -108,6 +117,11 @@ class Task(ABC):
     @abstractmethod
     def describe(self) -> str:
         """Return the phrase that follows ``Training 3 agents``, such as ``on 2 resources``."""
+
+    def describe_episodes(self) -> str:
+        """Return the number of training episodes, with their length."""
+        config = self.config
+        return f"{config.training.num_episodes} episodes of {config.environment.max_episode_length} steps"
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the progress bar's remark on the latest training reward and validation, if there are any."""
@@ -194,6 +208,10 @@ class Task(ABC):
     def baseline_jobs(self, heuristics: Sequence[str]) -> list[BaselineJob]:
         """Return the jobs of `compare` that can be cached and computed during training, in order."""
         return []
+
+    def baseline_kind(self, name: str) -> Literal["rule", "search"]:
+        """Return the noun for the baseline ``name`` in TensorBoard."""
+        return "rule"
 
     def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
         """Return a baseline's metrics and ``score`` on the validation episodes, or None if unsupported.

@@ -1,0 +1,66 @@
+"""The choice of a run's TensorBoard curves, and their tags."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from camac_dra.environment.rewards.metrics import SHARED_METRICS
+from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
+
+OVERVIEW = "0_overview"  # sorts before all other groups
+TRAINING_REWARD = f"{OVERVIEW}/4_training_reward"
+_SCORE = "score"
+_OBJECTIVE_TAGS = {GAP.key: "0_gap", TARDINESS.key: "0_tardiness", _SCORE: "1_score"}
+_OTHER_TAGS = {"cost": "2_cost", "lost_share": "3_lost_share"}
+_DECLARED_TAGS = {"utilisation": "5_utilisation", "waited": "6_waited"}  # only if a scenario names them
+_SOURCES = {"avg_reward": "reward", "std_reward": "reward"}  # the shared metrics behind derived ones
+_CRITIC_METRICS = ("value_loss", "explained_variance")
+_DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
+
+
+@dataclass(frozen=True)
+class CurveSelection:
+    """The metrics that a run shows in TensorBoard. Its JSON files keep all of them.
+
+    Attributes:
+        shared_metrics: the scenario's `Dynamics.shared_metrics`.
+        score_metric: the metric that ranks policies, if it is not the return.
+        has_critic: whether the learner has a value function.
+    """
+
+    shared_metrics: Collection[str] | None = None
+    score_metric: ScoreMetric | None = None
+    has_critic: bool = True
+
+    @property
+    def objective(self) -> str:
+        """The metric that stands for the score. A gap or a tardiness replaces its own negative."""
+        return next((metric.key for metric in (GAP, TARDINESS) if metric == self.score_metric), _SCORE)
+
+    def shows(self, name: str) -> bool:
+        """Return whether a metric of an episode, a validation or an update gets a curve."""
+        name = _SOURCES.get(name, name)
+        if name in SHARED_METRICS:
+            return self.shared_metrics is None or name in self.shared_metrics
+        if name in _CRITIC_METRICS:
+            return self.has_critic
+        return name != _SCORE or self.objective == _SCORE
+
+    def scalars(self, group: str, metrics: Mapping[str, float]) -> dict[str, float]:
+        """Return the shown ``metrics`` by their tags in ``group``."""
+        return {f"{group}/{name}": value for name, value in metrics.items() if self.shows(name)}
+
+    def overview(self, metrics: Mapping[str, Any]) -> dict[str, float]:
+        """Return an evaluation's main metrics by their tags in the overview."""
+        tags = _OTHER_TAGS | {
+            name: tag for name, tag in _OBJECTIVE_TAGS.items() if self.objective in (name, _SCORE)
+        }
+        if self.shared_metrics is not None:
+            tags |= _DECLARED_TAGS
+        return {
+            f"{OVERVIEW}/{tag}": round(metrics[name], _DECIMALS)
+            for name, tag in tags.items()
+            if name in metrics and self.shows(name)
+        }
