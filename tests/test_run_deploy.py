@@ -212,6 +212,7 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         ),
         (["--environment.num_resources", "7"], "belongs to another environment: resources: "),
         (["--policy", "greed"], "--policy: must be one of .* got 'greed'. Did you mean 'greedy'?"),
+        (["--policy", "edd", "--plant", "http://127.0.0.1:9"], "no rule 'edd'.* pass --config order_book"),
         (["--address", "localhost:1"], "--address: cannot connect to a Ray cluster at"),
     ],
 )

@@ -155,6 +155,8 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         )
     else:
         config = _with_files(args, overrides, config)
+        if args.plant is not None and args.policy is not None:
+            shop_request.check_rule(config, args.policy)
     # Read this now, since a run that goes on may delete the checkpoint.
     status = TrainingStatus(args.policy) if args.policy else training_status(Path(str(request.checkpoint)))
     if shop is None:

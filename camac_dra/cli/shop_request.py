@@ -7,7 +7,7 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from camac_dra.cli.order_flags import order_flags
-from camac_dra.utils.errors import CapabilityError
+from camac_dra.utils.errors import CapabilityError, ConfigurationError
 
 if TYPE_CHECKING:
     from camac_dra.deployment.running_shop import ShopRequest
@@ -39,6 +39,17 @@ def is_running_shop(config: Config, plant: str | None) -> bool:
     if plant is None or config.environment.factory is not None:
         return False
     return dynamics_class(config.environment).makes_schedules and names_running_shop(plant)
+
+
+def check_rule(config: Config, rule: str) -> None:
+    """Raise `ConfigurationError` if ``rule`` belongs to a running shop, and ``config`` has no such rule."""
+    from camac_dra.deployment.running_shop.deploy import RULES
+    from camac_dra.models.heuristics import heuristics_of
+
+    if rule in RULES and rule not in heuristics_of(config.environment.held_out()):
+        raise ConfigurationError(
+            f"--policy: this problem has no rule {rule!r}. For a running shop, pass --config order_book"
+        )
 
 
 def build_request(

@@ -45,7 +45,7 @@ from camac_dra.utils.schema import Config
 SHIPPED = "builtin:order_book"
 INTERVAL = 5.0  # seconds between decisions, by default
 _FIRST_READ_SECONDS = 30.0
-_RULES: dict[str, Any] = {rule.name: rule for rule in OrderBook.heuristics if issubclass(rule, TunedRule)}
+RULES: dict[str, Any] = {rule.name: rule for rule in OrderBook.heuristics if issubclass(rule, TunedRule)}
 
 
 @dataclass(frozen=True)
@@ -73,10 +73,10 @@ class ShopRequest:
         if self.rule == "search":
             raise CapabilityError(
                 "--policy: search follows a plan, but a running shop is dispatched from each state anew. Use "
-                f"{', '.join(_RULES)}, or the command `schedule` for a plan"
+                f"{', '.join(RULES)}, or the command `schedule` for a plan"
             )
         if self.rule is not None:
-            check_one_of("--policy:", self.rule, _RULES, ConfigurationError)
+            check_one_of("--policy:", self.rule, RULES, ConfigurationError)
             for name in ("agents_per_actor", "chaos", "seed", "action_mode"):
                 if getattr(self, name) is not None:
                     raise ConfigurationError(f"--{name}: has no effect on a rule, which runs without agents")
@@ -193,7 +193,7 @@ def _stored_config(request: ShopRequest) -> Config:
 
 def _load_rule(name: str, config: Config) -> Rule:
     """Return a rule with the constants that `evaluate` would give it."""
-    baseline = _RULES[name]()
+    baseline = RULES[name]()
     baseline.tune(config.environment)
     return baseline.rule
 
