@@ -27,7 +27,7 @@ libraries := $(VENV)/.installed
 dev_libraries := $(VENV)/.installed-dev
 installed := $(VENV)/.compiled
 installed_dev := $(installed) $(dev_libraries)
-code := camac_dra tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
+code := camac_dra examples tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
 
 .DEFAULT_GOAL := help
 .PHONY: help install install-dev install-servers debian-servers conda-servers train run doctor test test-slow test-cluster check lint format layers bench measurements configs docs clean distclean
@@ -76,7 +76,7 @@ conda-servers:
 train: $(installed)  ## train job shop agents with RLlib, run them as Ray actors and compare them; ARGS="--size full" trains longer
 	@$(bin)/python -m camac_dra.run --config job_shop --deploy $(ARGS)
 
-run: $(installed)  ## train agents on real GPU demand and let them learn as Ray actors; CONFIG=market, edge or my.yaml trains and compares, with ARGS="--environment.num_agents 20"
+run: $(installed)  ## run the carbon job; CONFIG=edge or my.yaml trains that instead, and ARGS="--training.seed 1" without CONFIG trains market
 	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))
 
 doctor: $(installed)  ## check this machine for problems and suggest fixes

@@ -1,20 +1,32 @@
 """Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
-Start with ``--config job_shop --deploy``, which trains with RLlib and runs the agents as Ray actors.
-Without arguments, the program trains agents on real GPU demand. It then deploys them as Ray actors that keep
-learning for twelve simulated weeks. If you pass options without a command, the command defaults to
-'train'. Use ``COMMAND --help`` to see a command's options. The exit code is 0 on success, 1 if training
-diverged or a check failed, and 2 for bad input. After a signal, a checkpoint is saved and the exit code is
-130 (Ctrl-C), 143 (SIGTERM) or 129 (SIGHUP).
+Examples:
+  Train job shop agents with RLlib, and run them as Ray actors (make train):
+    python -m camac_dra.run --config job_shop --deploy
+  Plan a table of orders with the shipped agents:
+    python -m camac_dra.run schedule examples/orders.csv --output plan.csv
+  Adapt those agents to a shop's past orders:
+    python -m camac_dra.run --config own_shop --data examples/history.csv
+
+Options without a command go to 'train'. Without ``--config``, they train the
+default problem, in which ten teams share a cluster. With no arguments at all,
+the program runs the carbon job (make run). ``COMMAND --help`` lists a command's
+options.
+
+The exit code is 0 on success, 1 if training diverged or a check failed, and 2
+for bad input. After a signal, a checkpoint is saved and the exit code is 130
+(Ctrl-C), 143 (SIGTERM) or 129 (SIGHUP).
 """
 
 from __future__ import annotations
 
+import argparse
 import atexit
 import gc
 import os
 import signal
 import sys
+import textwrap
 from collections.abc import Sequence
 
 if __name__ == "__main__":
@@ -64,7 +76,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
         argv = ["train", *argv]
     description, _, epilog_text = (__doc__ or "").partition("\n\n")
     parser = make_parser(
-        "python -m camac_dra.run", description, epilog=epilog_text.replace("``", ""), allow_abbrev=False
+        "python -m camac_dra.run",
+        textwrap.fill(description, width=78),
+        epilog=epilog_text.replace("``", ""),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+        allow_abbrev=False,
     )
     parser.add_argument(
         "--version", action="version", version=f"camac-dra {__version__}", help="Show the version and exit."

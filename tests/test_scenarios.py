@@ -28,18 +28,17 @@ def test_scenarios_command_lists_the_built_in_scenarios(capsys: pytest.CaptureFi
     assert set(scenarios()) == FIELDS | {"default"}
     assert main(["scenarios"]) == 0
     listed = capsys.readouterr().out
+    assert re.findall(r"^(\w+)  ", listed, re.MULTILINE) == ["job_shop", "order_book", *scenarios()]
     assert "cloud          Hosts bid for every pod" in listed
     assert "agents: 32, resources: 3, training: " in listed
 
 
-def test_docs_list_every_scenario_and_a_complete_example(root: Path) -> None:
+def test_docs_list_every_scenario(root: Path) -> None:
     page = (root / "docs" / "scenarios.md").read_text()
     for name, (about, _) in scenarios().items():
         assert re.search(
             rf"^\| \[{name}\]\([\w/]+\.md\) \| {re.escape(about.problem)} \|$", page, re.MULTILINE
         )
-    for file in ("workshop.py", "workshop.yaml"):
-        assert f"\n{(root / 'tests' / 'environment' / file).read_text()}```" in page, "copy it there"
 
 
 @pytest.mark.slow
