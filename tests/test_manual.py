@@ -1,4 +1,4 @@
-"""The manual's worked example and its tables of JSON keys and settings agree with the code."""
+"""The manual's index is complete, and its examples and tables of keys and settings agree with the code."""
 
 from __future__ import annotations
 
@@ -12,10 +12,12 @@ import pytest
 import yaml
 
 from camac_dra.environment import Environment
+from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from tests.priced import priced
+from tests.test_readme import TEXTS, commands
 from tests.training.foreign_environments import HERE
 
 DOCS = Path(__file__).resolve().parent.parent / "docs"
@@ -29,6 +31,30 @@ def tables(page: str) -> list[list[list[str]]]:
         [[cell.strip() for cell in line.split("|")[1:-1]] for line in (head + body).splitlines()]
         for head, body in found
     ]
+
+
+def test_indexes_link_to_every_page() -> None:
+    pages = {*DOCS.rglob("*.md"), DOCS.parent / "cluster/README.md", DOCS.parent / "examples/README.md"}
+    rows = [row for index in ("README.md", "api.md") for table in tables(index) for row in table[1:]]
+    linked = {(DOCS / link).resolve() for row in rows for link in re.findall(r"\]\((.+)\)", row[0])}
+    assert linked == pages - {DOCS / "README.md"}
+
+
+@pytest.mark.parametrize("page", ["getting_started.md", "orders.md", "schedule.md"])
+def test_commands_on_the_examples_are_those_of_the_readme(page: str) -> None:
+    """The README's commands are run by ``test_readme.py``."""
+    documented = commands((DOCS / page).read_text("utf-8"))
+    on_examples = [words for words in documented if "examples/" in " ".join(words)]
+    assert on_examples
+    assert [words for words in on_examples if words not in commands(TEXTS["README.md"])] == []
+
+
+def test_help_shows_commands_of_the_readme(capsys: pytest.CaptureFixture[str]) -> None:
+    with pytest.raises(SystemExit, match="0"):
+        main(["--help"])
+    shown = re.findall(r"^ +python -m camac_dra\.run (.+)$", capsys.readouterr().out, re.MULTILINE)
+    assert len(shown) == 3
+    assert [line for line in shown if line.split() not in commands(TEXTS["README.md"])] == []
 
 
 def test_step_by_hand_matches_the_environment(tmp_path: Path) -> None:

@@ -74,7 +74,8 @@ def test_bad_options_write_nothing(words, message, capsys):
 def test_the_manuals_examples_run():
     recipe = Recipe("docs/schedule.md", "One plan for your orders")
     Path("orders.csv").write_text(recipe.block("csv"))
-    screen = command(*recipe.commands[0])
+    _, mid_shift = recipe.commands
+    screen = command(*mid_shift)
     assert " ".join(recipe.block("text").split()) in screen
     exec(recipe.block("python"), {})
     assert Path("from_python.csv").read_text() == Path("plan.csv").read_text()
