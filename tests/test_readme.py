@@ -45,6 +45,12 @@ CUSTOM_EXAMPLES = re.findall(
     TEXTS["docs/custom.md"],
     re.MULTILINE,
 )
+ON_OWN_TABLES = (  # the operators' pages begin where these end
+    "init demand.csv --patience 12h --price carbon.csv --output my.yaml",
+    "--config my.yaml",
+    "plan jobs.txt --price carbon.csv --patience 12h",
+    "plan demand.csv",
+)
 SHORT_RUN = ["--training.num_episodes", "2", "--quiet"]
 
 
@@ -59,9 +65,13 @@ def commands(text: str) -> list[list[str]]:
     return [words[words.index("camac_dra.run") + 1 :] for words in called]
 
 
+def test_readme_is_short() -> None:
+    assert len(TEXTS["README.md"].split()) < 800
+
+
 def test_examples_are_extracted_from_the_docs() -> None:
     assert len(BLOCKS) >= 10
-    assert len(CUSTOM_EXAMPLES) == 5
+    assert len(CUSTOM_EXAMPLES) == 1
 
 
 @pytest.mark.slow
@@ -78,7 +88,7 @@ def test_quick_start_runs(
 
 
 DOCS = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
-PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "cluster/README.md", *DOCS]
+PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "cluster/README.md", "examples/README.md", *DOCS]
 
 
 @pytest.mark.parametrize("page", PAGES)
@@ -94,7 +104,7 @@ def test_links_and_images_are_not_broken(page: str, root: Path) -> None:
 
 @pytest.mark.parametrize("name", TEXTS)
 def test_files_mentioned_in_the_docs_exist(name: str, root: Path) -> None:
-    named = set(re.findall(r"\b(?:rllib_configs|cluster|experiments|docs|camac_dra)/[\w./-]+\w", TEXTS[name]))
+    named = set(re.findall(r"\b(?:rllib_configs|cluster|examples|experiments|docs|camac_dra)/[\w./-]+\w", TEXTS[name]))
     assert named
     missing = [name for name in named if not (root / name).exists()]
     assert missing == []
@@ -164,10 +174,7 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     log = [f"maps|{time}:00|02:00:00|03:00:00|8" for time in times[::7]]
     (tmp_path / "jobs.txt").write_text("\n".join(["Account|Submit|Elapsed|Timelimit|AllocCPUS", *log]))
 
-    (tmp_path / "orders.csv").write_text("order,machine,time\n1,saw,12\n1,mill,30\n2,mill,8\n")
-    (tmp_path / "history.csv").write_text(
-        "order,machine,time,due\n1,saw,5,4\n2,saw,3,5\n3,saw,4,9\n4,saw,6,11\n"
-    )
+    (tmp_path / "examples").symlink_to(ROOT / "examples")
 
     def trained() -> Path:
         return max(path.parent for path in Path("runs").glob("*/checkpoints"))
@@ -175,6 +182,7 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     holding = [words for words in commands(TEXTS["docs/holding.md"]) if words[0] == "deploy"]
     done = []
     main_job, *others = commands(TEXTS["README.md"])
+    others += map(str.split, ON_OWN_TABLES)
     for_any_run, with_protocol, *_ = commands(TEXTS["docs/deployment.md"])
     for words in [main_job, for_any_run, *others, *holding[:2], with_protocol]:
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
@@ -184,8 +192,8 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done[:5] == ["--config", "deploy", "schedule", "schedule", "--config"]
-    assert done[5:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
+    assert done[:7] == ["--config", "deploy", "schedule", "schedule", "--config", "--config", "plan"]
+    assert done[7:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 
@@ -206,7 +214,6 @@ def test_custom_code_examples_train_successfully(
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     shortest_run = "--training.num_envs 2 --training.num_episodes 2 --training.evaluation_episodes 1 --quiet"
-    if "max_episode_length" not in arguments:
-        shortest_run += " --environment.max_episode_length 20"
+    shortest_run += " --environment.max_episode_length 20"
     assert main([*shlex.split(arguments.replace("\\\n", "")), *shortest_run.split()]) == 0
     assert "trained" in capsys.readouterr().out
