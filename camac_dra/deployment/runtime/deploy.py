@@ -127,7 +127,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, folder)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        omitted = () if request.options.shadow else SHADOW_TAGS
+        omitted: tuple[str, ...] = () if request.options.shadow else SHADOW_TAGS
         if dynamics_class(held_out).makes_schedules:
             omitted += FLOW_TAGS
         report = Reporter(say, steps, learning, writer, omitted)
