@@ -21,7 +21,7 @@ import gc  # noqa: E402
 import socket  # noqa: E402
 import sys  # noqa: E402
 import time  # noqa: E402
-from collections.abc import Iterator  # noqa: E402
+from collections.abc import Generator, Iterator  # noqa: E402
 from pathlib import Path  # noqa: E402
 from typing import Any  # noqa: E402
 from unittest.mock import Mock  # noqa: E402
@@ -31,6 +31,9 @@ from hypothesis import settings  # noqa: E402
 
 from tests.real_kubernetes import kubernetes, kubernetes_session, pytest_runtest_teardown  # noqa: E402, F401
 from tests.real_slurm import slurm, slurm_session  # noqa: E402, F401 (fixtures)
+from tests.stack_cache import cache_frames_without_a_file  # noqa: E402
+
+cache_frames_without_a_file()
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
 settings.register_profile("no_deadlines", deadline=None)
@@ -100,10 +103,16 @@ def _sort_for_speed(items: list[pytest.Item]) -> None:
     )
 
 
-def pytest_collection_finish() -> None:
-    """Exempt the modules and tests from garbage collection, which runs after many tests on Ray."""
-    gc.collect()
-    gc.freeze()
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Exempt the modules and tests from garbage collection, both while they load and afterwards."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.collect()
+        gc.freeze()
+        gc.enable()
 
 
 @pytest.fixture(scope="session")

@@ -27,6 +27,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from tests.stack_cache import cache_frames_without_a_file
 from tests.tools import forked_worker, light_ray, minimal_agent
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -102,6 +103,7 @@ def fork_server(modules: Sequence[str]) -> Iterator[Path]:
 def serve(listener: socket.socket, modules: Sequence[str]) -> None:
     """Import ``modules``, then fork a process for each connection, until standard input closes."""
     atexit.register(os._exit, 0)  # runs last; unloading the libraries would take each worker a second
+    cache_frames_without_a_file()
     _preload([name for name in modules if name != "ray"])
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the workers
     print("ready", flush=True)
@@ -127,9 +129,11 @@ def serve(listener: socket.socket, modules: Sequence[str]) -> None:
 
 
 def _preload(modules: Sequence[str]) -> None:
+    gc.disable()  # importing leaves little garbage, but triggers many collections
     for name in modules:
         importlib.import_module(name)
     gc.freeze()  # a collection in a worker would copy the shared pages
+    gc.enable()
 
 
 def _preload_ray(environ: dict[str, str]) -> None:

@@ -1,5 +1,6 @@
 """A user's project, and stand-ins for the nodes that receive its upload."""
 
+import os
 import shutil
 import sys
 import time
@@ -9,7 +10,7 @@ import pytest
 
 from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.upload import local_files, manifest
+from camac_dra.utils.upload import local_files, manifest, user_code
 
 
 class Project:
@@ -56,7 +57,12 @@ class Project:
 
 
 @pytest.fixture
-def project(tmp_path, monkeypatch):
+def project(root, tmp_path, monkeypatch):
+    # The suite's modules count as installed. Otherwise each upload would examine a thousand files.
+    is_installed, repository = user_code._is_installed, f"{root}{os.sep}"
+    monkeypatch.setattr(
+        user_code, "_is_installed", lambda file: file.startswith(repository) or is_installed(file)
+    )
     folder = tmp_path.resolve() / "project"
     folder.mkdir()
     monkeypatch.chdir(folder)
