@@ -21,7 +21,6 @@ FOUR_DAYS = {
 }
 
 
-@pytest.mark.smoke
 def test_main_job_trains_deploys_and_compares(
     ray_cluster: Any,
     tmp_path: Path,

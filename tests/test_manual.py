@@ -133,6 +133,7 @@ def test_documented_keys_are_those_of_a_run_with_prices(tmp_path: Path) -> None:
     }
 
 
+@pytest.mark.slow
 def test_documented_keys_are_those_of_a_third_party_run(tmp_path: Path) -> None:
     config = build_config({"environment": {"factory": f"{HERE}.Signals", "max_episode_length": 2}})
     comparison, _ = written_files(config, tmp_path, [])

@@ -38,6 +38,7 @@ def tardiness(comparison):
     return {row["name"]: row["measures"]["tardiness"] for row in comparison["rows"]}
 
 
+@pytest.mark.slow
 def test_the_shipped_agents_come_from_the_shipped_configuration_and_beat_a_tuned_rule():
     agents, config = load_policy(SHIPPED), build_config("order_book")
     assert agents.config.environment.dynamics.options == config.environment.dynamics.options
@@ -51,6 +52,7 @@ def test_the_shipped_agents_come_from_the_shipped_configuration_and_beat_a_tuned
     assert ours["tardiness"] < 0.9 * rule["tardiness"]
 
 
+@pytest.mark.slow
 def test_evaluate_writes_checked_schedules_and_measures_the_lead_against_the_best_rule(folder):
     orders = awkward_book(folder / "orders.csv", 0, sizes=(24, 24))
     words = f"evaluate --checkpoint {SHIPPED} --data orders.csv --schedule out.csv --json out.json"
@@ -71,6 +73,7 @@ def test_evaluate_writes_checked_schedules_and_measures_the_lead_against_the_bes
     assert "of 21 orders late" in next(folder.glob("runs/*/report.html")).read_text("utf-8")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policy", "outcome"), [("search", "tie"), ("random", "loss")])
 def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folder, policy, outcome):
     rows = ["a,drill,1,2", "a,mill,1,2", "b,mill,5,99", *(f"{order},saw,1,{order}" for order in range(1, 41))]
@@ -97,6 +100,7 @@ def test_the_share_on_time_counts_each_due_date_once(folder):
     assert "75.0 % of the orders on time" in screen
 
 
+@pytest.mark.slow
 def test_the_makespan_decides_without_due_dates(folder):
     (folder / "orders.csv").write_text("order,machine,time\na,m1|m2,4\nb,m1|m2,4\n")
     screen = command("evaluate", "--checkpoint", SHIPPED, "--data", "orders.csv")

@@ -125,6 +125,7 @@ def test_a_subclass_still_selects_its_data_with_data_options():
     assert config.environment.dynamics.options["instances"] == ["plain"]
 
 
+@pytest.mark.slow
 def test_the_example_of_the_manual_is_read(root):
     page = (root / "docs" / "orders.md").read_text()
     Path("example.csv").write_text(page.split("```")[1].removeprefix("csv\n"))

@@ -83,6 +83,7 @@ def test_an_option_that_is_no_input_writes_below_the_home_folder(home, option, k
         assert parser.parse_args([option, kept]).path == kept
 
 
+@pytest.mark.slow
 def test_default_outputs_go_below_the_home_folder(home, capsys):
     rows = [f"2024-01-{1 + hour // 24:02} {hour % 24:02}:00,{hour % 5},{hour % 3}" for hour in range(240)]
     Path("demand.csv").write_text("\n".join(["time,a,b", *rows]))
@@ -117,6 +118,7 @@ def test_the_report_on_an_uploaded_run_does_not_shadow_that_run(finished, home):
     assert any(home.glob("runs/*"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("path", ["runs/x", "runs/x/checkpoints/iteration_000004", "bare"])
 def test_an_upload_is_resumed_below_the_home_folder(finished, home, path):
     shutil.copytree(finished, "runs/x")

@@ -263,6 +263,7 @@ def test_basic_settings_work_with_each_model_type(tmp_path: Path, model_type: st
     assert observation.ndim == (2 if model_type == "attention" else 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "value"),
     [(path, value) for path, setting in BASIC_SETTINGS.items() for value in setting.alternatives],
@@ -293,6 +294,7 @@ def test_basic_setting_can_be_overridden_in_python(tmp_path: Path, path: str, va
     assert len(trainer.train(num_episodes=1, num_steps=3)["episode_rewards"]) == 1
 
 
+@pytest.mark.slow
 def test_manual_episode_loop_and_evaluate_give_the_same_total_reward(root: Path) -> None:
     """An agent trained with a protocol requests its whole backlog, so the manual loop must run it too."""
     config = ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")

@@ -78,6 +78,7 @@ def private_names(source: str, *, uses_rllib: bool = False) -> set[str]:
     return found | set(filter(PRIVATE.fullmatch, attributes - own))
 
 
+@pytest.mark.slow
 def test_only_one_module_uses_the_private_names_of_ray_core() -> None:
     paths = [*(ROOT / "camac_dra").rglob("*.py"), *(ROOT / "experiments").rglob("*.py")]
     found = {

@@ -24,6 +24,7 @@ SHORT["smart_grid"]["environment.dynamics.sessions.slot_minutes"] = 60.0  # an e
 each = pytest.mark.parametrize("name", sorted(scenarios()))
 
 
+@pytest.mark.slow
 def test_scenarios_command_lists_the_built_in_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(scenarios()) == FIELDS | {"default"}
     assert main(["scenarios"]) == 0

@@ -46,6 +46,7 @@ def test_trainer_updates_the_model_in_place_and_reports_metrics(trainer: Trainer
     assert len(record["training"]["episode_rewards"]) == 5
 
 
+@pytest.mark.slow
 def test_checkpoint_restores_the_weights(trainer: Trainer, tmp_path: Path) -> None:
     trainer.train(num_episodes=2)
     trainer.save_checkpoint(tmp_path / "saved")

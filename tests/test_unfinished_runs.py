@@ -125,6 +125,7 @@ def results_of(command, run, *options):
     return results
 
 
+@pytest.mark.slow
 def test_evaluate_says_so_on_the_screen_and_in_its_files(killed, capsys):
     names = [row["name"] for row in results_of("evaluate", killed, "--heuristics", "greedy")["rows"]]
     assert names[0] == "starting_weights"

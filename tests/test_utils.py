@@ -55,6 +55,7 @@ def test_logger_writes_to_its_file(tmp_path: Path) -> None:
     assert "too small" not in text
 
 
+@pytest.mark.slow
 def test_metrics_export_as_json_html_and_png(tmp_path: Path) -> None:
     metrics = {"episode_rewards": list(np.arange(5.0))}
     exporter = MetricsExporter()

@@ -208,6 +208,7 @@ def test_messages_are_not_sent_while_the_journal_is_failing(tmp_path: Path) -> N
         assert bus.receive("b", timeout=0.0) is None
 
 
+@pytest.mark.slow
 def test_journal_accepts_writes_again_once_disk_space_is_available(tmp_path: Path) -> None:
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus._journal is not None

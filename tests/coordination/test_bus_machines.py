@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
@@ -99,7 +100,7 @@ class BusMachine(RuleBasedStateMachine):
         self.world.check()
 
 
-TestBusMachine = BusMachine.TestCase
+TestBusMachine = pytest.mark.slow(BusMachine.TestCase)
 TestBusMachine.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
 
 

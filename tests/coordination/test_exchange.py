@@ -93,6 +93,7 @@ class Parties:
         return Decision(self.time.now - start_time, totals, costs)
 
 
+@pytest.mark.slow
 @both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
 def test_parties_learn_the_total_demand_within_the_predicted_communication_cost(

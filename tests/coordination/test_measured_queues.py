@@ -91,6 +91,7 @@ def jobs_plant(folder: Path, running: float, waiting: float) -> Service:
     return plant
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("running", [0.0, 2.0, 8.0])
 @pytest.mark.parametrize("grant", [None, 0.0, 8.0], ids=["shadow", "denied", "granted"])
 def test_a_running_job_does_not_serve_the_waiting_one(tmp_path, running: float, grant: float | None) -> None:

@@ -477,6 +477,7 @@ def test_least_recently_published_topic_is_dropped_when_the_topic_limit_is_excee
         assert [topic for topic in "xyzu" if bus.latest("a", topic)] == ["x", "z", "u"]
 
 
+@pytest.mark.slow
 def test_infinite_timeout_waits_until_data_arrives(make_bus: MakeBus) -> None:
     bus = make_bus()
     sending = threading.Timer(0.2, lambda: bus.send("a", "b", {"x": 1}))

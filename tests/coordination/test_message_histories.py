@@ -19,6 +19,7 @@ def values(entries: list[tuple[str, str, int]]) -> list[int]:
     return [value for _, _, value in entries]
 
 
+@pytest.mark.slow
 @given(st.lists(st.sampled_from(["received", "dead", "refused"]), max_size=30), st.data())
 def test_valid_histories_pass_the_check_in_any_interleaving(fates: list[str], data: st.DataObject) -> None:
     sends = [("refused" if fate == "refused" else "sent", value) for value, fate in enumerate(fates)]

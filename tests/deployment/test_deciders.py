@@ -178,6 +178,7 @@ def random_policy(name, policies="shared"):
     return config, JointPolicy(actors, team, config)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policies", ["shared", "by_group", "per_agent"])
 @pytest.mark.parametrize("name", NETWORKS)
 def test_hosts_request_what_evaluation_requests_or_the_configuration_is_refused(name, policies):
@@ -224,6 +225,7 @@ def test_subclasses_of_bidding_networks_learn_online_like_their_bases():
     assert [learns_online(random_policy(name)[1]) for name in names] == [False, True, True]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "change"),
     [

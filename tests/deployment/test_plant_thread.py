@@ -17,6 +17,7 @@ def thread():
     thread.close()
 
 
+@pytest.mark.slow
 def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None:
     answers = [ConnectionResetError("reset by peer"), PlantError("measured demand is NaN"), 5]
 
@@ -33,6 +34,7 @@ def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None
     }
 
 
+@pytest.mark.slow
 def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> None:
     with pytest.raises(
         PlantError, match=r"the plant kept failing for 0.5 s\. Last error: ZeroDivisionError: "
@@ -41,6 +43,7 @@ def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> Non
     assert thread.problems
 
 
+@pytest.mark.slow
 def test_hung_plant_call_is_abandoned_after_the_timeout_or_a_stop_request(thread: PlantThread) -> None:
     with pytest.raises(
         PlantError, match=r"failing for 0.1 s\. Last error: TimeoutError: the plant did not respond"

@@ -100,6 +100,7 @@ def electricity_maps_row(time: float) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_recipe_for_great_britain(monkeypatch, caplog) -> None:
     def answer(request: Request) -> None:
         times = request.path.removeprefix("/intensity/").split("/")

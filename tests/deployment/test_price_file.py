@@ -166,6 +166,7 @@ def test_the_file_is_read_with_the_options_of_init_unless_it_is_plain(tmp_path: 
         plant_reading(tmp_path, f"time,load,da\n{rows}", **replay)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "cell", "published"),
     [("", "", -1), (",da", ",", -1), (",forecast", ",", -1), (",forecast", ",7", 7), (",da", ",7", 7)],

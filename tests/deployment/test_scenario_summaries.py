@@ -23,6 +23,7 @@ def deployed(scenario, baseline, **options):
         return deployment.summary(), states
 
 
+@pytest.mark.slow
 def test_servers_that_a_served_user_did_not_choose_are_no_unmet_demand():
     summary, _ = deployed("edge", "nearest", load=0.01)
     assert summary.got_least == []
@@ -30,11 +31,13 @@ def test_servers_that_a_served_user_did_not_choose_are_no_unmet_demand():
     assert max(max(users.values()) for users in summary.waiting.values()) == pytest.approx(0.0)
 
 
+@pytest.mark.slow
 def test_overloaded_servers_are_named_as_the_cause():
     summary, _ = deployed("edge", "nearest", load=3.0)
     assert [shortfall.why for shortfall in summary.got_least] == [CAPACITY_EXHAUSTED] * 3
 
 
+@pytest.mark.slow
 def test_a_car_that_charges_at_its_stations_limit_is_not_blamed():
     limits = {"environment.resource_limits.power": 1000, "environment.constraints.agent_limits.power": 0.5}
     config = build_config("smart_grid", limits)
@@ -45,6 +48,7 @@ def test_a_car_that_charges_at_its_stations_limit_is_not_blamed():
         assert {shortfall.why for shortfall in deployment.summary().got_least} == {OWN_LIMIT_REACHED}
 
 
+@pytest.mark.slow
 def test_node_is_judged_by_the_packets_that_it_delivered():
     summary, states = deployed("iot", "best_channel", load=0.01)
     new = sum(state.draw["new"][0] for state in states)
@@ -54,6 +58,7 @@ def test_node_is_judged_by_the_packets_that_it_delivered():
     assert f"of its demand served, mostly because {REQUESTS_FELL_SHORT}" in Deployed(summary, None, {}).text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", ["cloud", "manufacturing"])
 def test_losing_bidders_are_not_named(scenario):
     summary, _ = deployed(scenario, "random")

@@ -23,6 +23,7 @@ def printed(rows: list[Row]) -> str:
     return "".join(SEPARATOR.join([*row, "\n"]) for row in rows)
 
 
+@pytest.mark.slow
 @seed(0)
 @given(st.lists(st.builds(HELD._replace, Name=TEXTS, Comment=TEXTS, Account=TEXTS), max_size=4))
 def test_any_text_stays_in_its_cell(rows: list[Row]) -> None:

@@ -231,6 +231,7 @@ PARITY = {
 SLOW = ("rllib", "vmas", "discrete vmas")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", ["most_likely", "sampled"])
 @pytest.mark.parametrize(
     "case", [pytest.param(case, marks=[pytest.mark.slow] * (case in SLOW)) for case in PARITY]
@@ -253,6 +254,7 @@ def test_deployed_actions_are_exactly_those_of_an_evaluation(case, mode, tmp_pat
     assert bool(summary.learned_messages) == (settings.get("model__type") == "communication")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("continuous", [False, True])
 @pytest.mark.parametrize("case", ["recurrent", "communication"])
 def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
@@ -265,6 +267,7 @@ def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
     assert [read_log(tmp_path)[-1][column] for column in ("episode", "step")] == ["2", str(LENGTH - 1)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("baseline", "problem"),
     [
@@ -393,6 +396,7 @@ def test_a_real_system_without_the_simulators_metric_keeps_running(tmp_path, cap
     assert "no step of an episode had 'wear'" in caplog.text
 
 
+@pytest.mark.slow
 def test_a_stop_request_lets_a_long_step_finish(tmp_path, monkeypatch):
     monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._STOP_GRACE_SECONDS", 0.0)
     stepping = threading.Event()

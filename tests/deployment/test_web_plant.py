@@ -147,6 +147,7 @@ def test_slowly_streamed_response_times_out(monkeypatch: pytest.MonkeyPatch, sta
         WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "start",
     [b"HTTP/1.1 200 OK\r\nSlow:", b"HTTP/1.1 200 OK\r\n\r\n"],
@@ -275,6 +276,7 @@ def test_connection_is_reused_until_the_client_is_closed() -> None:
             assert ports[0] == ports[1] != client.request("GET", "/").json()
 
 
+@pytest.mark.slow
 def test_close_does_not_disturb_requests_in_other_threads() -> None:
     def request_and_close(index: int) -> int:
         with closing(client):

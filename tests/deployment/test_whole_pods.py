@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,6 +73,7 @@ teams = st.tuples(
 )
 
 
+@pytest.mark.slow
 @given(st.lists(teams, min_size=1, max_size=4), amounts, st.integers(0, 5))
 def test_quotas_never_exceed_a_capacity_or_starve_a_namespace(drawn, rack: list[int], turn: int) -> None:
     namespaces = [make_namespace(held, *waiting) for held, _, waiting, _ in drawn]

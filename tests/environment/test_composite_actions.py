@@ -39,6 +39,7 @@ def test_flat_action_is_converted_part_by_part() -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SPACES)
 def test_any_output_gives_a_valid_action_and_the_same_after_storage(name: str) -> None:
     own = SPACES[name]

@@ -76,6 +76,7 @@ def test_result_with_too_few_entries_is_rejected(part):
         second_step(**{part: [1]})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "options"),
     [(FORAGING, {}), (f"lbforaging:{FORAGING}", {}), ("gymnasium.make", {"id": f"lbforaging:{FORAGING}"})],

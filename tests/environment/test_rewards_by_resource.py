@@ -77,6 +77,7 @@ def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], rewar
         assert one["reward"] == pytest.approx(other["reward"], rel=1e-9, abs=1e-9)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None)
 @given(given=problems)
 def test_reward_for_one_resource_is_independent_of_requests_for_the_others(given: dict[str, Any]) -> None:

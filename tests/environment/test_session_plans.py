@@ -99,6 +99,7 @@ def choice_problem(folder: Path) -> dict[str, Any]:
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
+@pytest.mark.slow
 def test_action_selects_one_of_the_alternative_charging_plans(tmp_path: Path) -> None:
     env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)

@@ -325,6 +325,7 @@ def test_slots_follow_elapsed_time_when_daylight_saving_ends(tmp_path: Path) -> 
     assert table.last.tolist() == [5]
 
 
+@pytest.mark.slow
 def test_time_slots_are_independent_of_the_utc_offset_used_in_the_file(tmp_path: Path) -> None:
     local = [
         "a,2019-07-01T20:00:00-07:00,2019-07-01T22:00:00-07:00,1",

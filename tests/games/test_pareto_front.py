@@ -48,6 +48,7 @@ def test_hypervolume_transforms_correctly_under_scaling_shifting_and_reordering(
     assert hypervolume(points + 3.0, np.full(objectives, 3.0)) == pytest.approx(volume)
 
 
+@pytest.mark.slow
 @given(points=clouds(), more=st.lists(st.integers(-1, 5), min_size=4, max_size=4))
 def test_hypervolume_is_monotonic_and_ignores_dominated_points(points: np.ndarray, more: Any) -> None:
     reference = np.full(points.shape[1], -2)

@@ -79,11 +79,13 @@ def test_saving_and_wait_match_the_hand_computed_ones_in_every_output(capsys):
     assert Path("pictures/holding_0.svg").exists()
 
 
+@pytest.mark.slow
 def test_costly_waiting_saves_nothing(capsys):
     assert plan("--wait_cost", "100")["gpus"]["saving"] == 0.0
     assert "save nothing" in printed(capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("submit", "options", "hours"),
     [
@@ -99,6 +101,7 @@ def test_jobs_wait_for_noon_in_the_zone_of_the_prices(submit, options, hours):
     assert plan(*options.split())["gpus"]["added_wait_seconds"] == pytest.approx(hours * HOUR)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("year", [2025, 2023])
 def test_prices_before_and_after_the_log_are_used_and_published_in_local_time(monkeypatch, year):
     write_prices(f"{year}-03-25", f"{year}-03-29 23:00")
@@ -113,6 +116,7 @@ def test_prices_before_and_after_the_log_are_used_and_published_in_local_time(mo
     assert np.nanmax(at_12_and_13, axis=(1, 2)).tolist() == [3_27_23.5, 3_28_23.5]
 
 
+@pytest.mark.slow
 def test_next_step_repeats_the_options_that_deploy_takes(capsys):
     plan("--timezone", "Asia/Tokyo", "--price_column", "2", "--price_published", "13:00", "--wait_cost", "1")
     command = next(line for line in capsys.readouterr().out.splitlines() if line.endswith("--shadow"))
@@ -120,6 +124,7 @@ def test_next_step_repeats_the_options_that_deploy_takes(capsys):
     assert {word for word in shlex.split(command) if word.startswith("--")} <= set(deploy.COMMAND.arguments)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "known"),
     [(None, [np.inf] * 7), ([None, 7000, *[9000] * 5], [np.inf, 7000, *[9000] * 5])],
@@ -131,6 +136,7 @@ def test_policy_never_gets_the_runtime_as_a_limit(monkeypatch, limits, known):
     assert calls[-1][0]["limit"].tolist() == known
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("quota", "jobs", "work", "saving"), [(5, 1, 0.25, 0.8), (2, 7, 1.0, None)])
 def test_jobs_larger_than_todays_capacity_are_counted(capsys, quota, jobs, work, saving):
     write_jobs(gpus=[8] * 6 + [16])
@@ -142,12 +148,14 @@ def test_jobs_larger_than_todays_capacity_are_counted(capsys, quota, jobs, work,
     assert f"({jobs}, with {100 * work} % of the work)" in printed(capsys)
 
 
+@pytest.mark.slow
 def test_report_says_when_long_jobs_dominate(capsys):
     write_jobs(run_time=[48 * HOUR] + [2 * HOUR] * 6, time_limit=None)
     assert plan()["gpus"]["by_runtime"][-1]["work"] == pytest.approx(0.8)
     assert "little to gain" in printed(capsys)
 
 
+@pytest.mark.slow
 def test_each_resource_has_its_own_price_or_none():
     write_jobs(cpus=64, licenses=2)
     Path("prices.csv").write_text("time,gpus,cpus\n00:00,100,10\n12:00,20,10\n14:00,100,5\n16:00,100,10\n")
@@ -187,6 +195,7 @@ def test_plan_without_prices_does_not_import_torch():
     subprocess.run([sys.executable, "-c", script], check=True, capture_output=True, timeout=300)
 
 
+@pytest.mark.slow
 def test_job_from_long_before_the_export_needs_no_price(capsys):
     days = pd.date_range("2025-06-01 09:00", periods=60) + pd.to_timedelta(np.arange(60) ** 2, "s")
     runs = [(73 * 24 + 10) * HOUR] + [2 * HOUR] * len(days)
@@ -198,6 +207,7 @@ def test_job_from_long_before_the_export_needs_no_price(capsys):
     assert "(up to 1) are not held" in printed(capsys)
 
 
+@pytest.mark.slow
 def test_price_spike_that_turns_the_saving_into_a_loss_is_pointed_out(capsys):
     times = pd.date_range("2025-03-10", "2025-04-05", freq="h")
     prices = pd.Series(np.where(times.hour.isin([12, 13]), 20, 100), times.rename("time"), name="price")
@@ -209,6 +219,7 @@ def test_price_spike_that_turns_the_saving_into_a_loss_is_pointed_out(capsys):
     assert "do not hold" in text
 
 
+@pytest.mark.slow
 def test_given_capacity_limits_the_saving(capsys):
     write_jobs(submit=DAYS.repeat(2), team=["maps", "search"] * len(DAYS))
     holding = plan("--capacity", "8", "--wait_cost", "0")["gpus"]
@@ -220,6 +231,7 @@ def test_given_capacity_limits_the_saving(capsys):
         assert "--capacity" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "unit", "jobs"), [((), "gpu", 5), (("--amount", "AllocTRES cpu"), "cpu", 7)]
 )
@@ -232,6 +244,7 @@ def test_next_step_weighs_jobs_as_the_plan_did(capsys, options, unit, jobs):
     assert f"--unit {unit} --shadow" in printed(capsys)
 
 
+@pytest.mark.slow
 def test_pools_by_gpu_type_come_with_a_note_that_deploy_has_one(capsys):
     sizes = ["cpu=8,gres/gpu:a100=2"] * 4 + ["cpu=4,gres/gpu:v100=1"] * 3
     log = {"Account": list("abababa"), "Submit": DAYS, "Elapsed": "02:00:00", "AllocTRES": sizes}

@@ -87,6 +87,7 @@ def test_weights_are_shared_across_resources() -> None:
     assert not torch.allclose(values[:, 0], values[:, 1])
 
 
+@pytest.mark.slow
 def test_seeded_agent_trains_reproducibly_with_its_own_random_generator() -> None:
     first = make_agent()
     second = make_agent()

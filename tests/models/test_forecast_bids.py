@@ -177,6 +177,7 @@ def test_observations_have_one_size_for_all_deadlines(tmp_path):
     assert short.observations.shape == long.observations.shape
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("pending", [1.0, 3.0, 10.0])
 def test_planner_starts_on_a_plant_where_all_steps_tie(tmp_path, pending):
     config = forecast_problem(tmp_path, demand=DEMAND[:, :2], patience=6)

@@ -66,6 +66,7 @@ def test_each_agent_bids_by_its_own_pool_and_its_own_prices(tmp_path):
     assert shares.tolist() == [0, 1, 0, 1, 1, 0]  # work waits for a lower price, if its pool has room then
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("published", "num_envs"), [(None, 1), ("13:00", 3)])
 def test_no_decision_or_update_has_to_compile(tmp_path, monkeypatch, published, num_envs):
     def signatures():
@@ -96,6 +97,7 @@ def test_a_network_that_arrives_in_another_process_compiles_there(monkeypatch):
     network.compile_loops.assert_called_once()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [-1e300, 0.0, 1.5, 1e300, np.nan])
 def test_any_announced_patience_gives_valid_bids(tmp_path, value):
     agents = network.ForecastNetwork(1)
@@ -126,6 +128,7 @@ def test_a_short_announcement_is_refused(tmp_path):
         agents.bid(view, agents.announce(view)[..., :5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("start", [(-1, 48), (0, 0), (24, -1), (np.nan, 48), (24, np.inf)])
 def test_an_observation_with_an_impossible_horizon_is_refused(tmp_path, start):
     config = forecast_problem(tmp_path)

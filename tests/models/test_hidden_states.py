@@ -84,6 +84,7 @@ def test_own_trainer_learns_to_remember_while_waiting():
     assert returns.sum(1).mean() == 4.0
 
 
+@pytest.mark.slow
 def test_truncated_agent_bootstraps_from_its_hidden_state_and_final_observation():
     jobs = {"observations": "vector", "actions": "box", "lengths": [40], "reused": True}
     settings = {"model__recurrent_size": 6, "training__fragment_length": 40}
@@ -136,6 +137,7 @@ class InThreads(Deployment):
         self.fleet = ThreadFleet(specs, self.bus)
 
 
+@pytest.mark.slow
 def test_absent_agent_of_the_allocation_problem_pauses_on_every_route():
     config = build_config(None, CHURN)
     algorithm = build_algorithm(config, vector_factory(config))
@@ -160,6 +162,7 @@ def test_absent_agent_of_the_allocation_problem_pauses_on_every_route():
 # Checkpoints of earlier releases
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("source", "factory", "expected"),
     [

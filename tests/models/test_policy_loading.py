@@ -79,6 +79,7 @@ def observe(policy: JointPolicy, seed: int = 0) -> np.ndarray:
     return np.random.default_rng(seed).normal(size=shape).astype(np.float32)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kind",
     [
@@ -246,6 +247,7 @@ def test_recorded_actions_have_one_entry_per_step(
         np.testing.assert_array_equal(part, actions[:, column])
 
 
+@pytest.mark.slow
 def test_run_folder_loads_the_best_checkpoint_or_else_the_latest(save: Saver) -> None:
     first = save(1)
     second = save(2)

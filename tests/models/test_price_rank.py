@@ -29,6 +29,7 @@ def usage(config: Config) -> np.ndarray:
     return ledger.use[:, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("published", "hours"), [("17:00", range(17, 24)), (None, range(24, 48))])
 def test_a_price_changes_decisions_only_once_it_is_known(
     tmp_path: Path, published: str | None, hours: range

@@ -64,6 +64,7 @@ def test_configuration_without_prices_does_not_forecast() -> None:
     assert config.model.bidding != "forecast"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("prices", "weight", "loss_cost"),
     [
@@ -91,6 +92,7 @@ def init_with_utc_prices(demand_hours: int, price_hours: np.ndarray, *options: s
     assert main(["init", "d.csv", "--patience", "4h", "--price", "p.csv", *options]) == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("demand_hours", "price_hours", "published"),
     [

@@ -82,6 +82,7 @@ def test_recommended_capacity_keeps_waits_as_short_as_under_the_current_quotas(t
     assert (result["needed"]["whole_jobs"], result["enough"]) == (8, 16)
 
 
+@pytest.mark.slow
 def test_deadlines_may_differ_by_team(tmp_path):
     path = write(tmp_path, overlapping_jobs())
     assert plan_results(path, patience="search=4h,maps=0h")["enough"] == 8

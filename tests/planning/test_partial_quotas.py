@@ -34,6 +34,7 @@ def read(quotas: str, **columns: str) -> Case:
     return read_case(Source("jobs.txt", Columns(**columns), "quotas.csv"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("quotas", "resources"),
     [

@@ -113,6 +113,7 @@ def test_a_rollout_that_ends_early_stays_in_the_baseline():
     assert rollout_advantages(rewards, np.array([0, 1, 2, 3, 5]), 2, 1.0).tolist() == [[1, -1]] * 3
 
 
+@pytest.mark.slow
 def test_the_rollouts_that_share_a_baseline_play_one_shop():
     runner = AuctionEnvRunner(config=configured(shop(), 12).training(rollouts_per_problem=4))
     runner.sample(num_episodes=12)
@@ -132,6 +133,7 @@ def test_bids_are_counted_beside_the_nominal_steps_that_size_a_batch(monkeypatch
     assert 0 < runner.metrics.peek("num_bids_sampled") == num_bids < nominal / 2
 
 
+@pytest.mark.slow
 def test_the_probability_ratio_is_one_before_the_first_update():
     runner = AuctionEnvRunner(config=configured(shop()))
     module = runner.module["shared"]

@@ -47,6 +47,7 @@ def rows_of(kind, count):
     return SampleBatch({Columns.ACTIONS: steps, Columns.ADVANTAGES: steps, **state}), 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["ppo", "vtrace", "recurrent"])
 def test_every_policy_gets_whole_epochs_without_repeated_rows(kind, monkeypatch):
     learner = object.__new__(WholeEpochs)

@@ -22,6 +22,7 @@ def folder(tmp_path, monkeypatch):
     Path("orders.csv").write_text(ORDERS)
 
 
+@pytest.mark.slow
 def test_the_plan_has_round_numbers_and_names_stay_text():
     screen = command("schedule", "orders.csv", "--output", "new/plan.csv", "--effort", 0.1)
     assert Path("new/plan.csv").read_text().splitlines() == [

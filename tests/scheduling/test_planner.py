@@ -38,6 +38,7 @@ def one_machine_each(orders):
     return orders[orders["order"].isna() | ~orders.duplicated(["order", "step"])]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize(
     ("checkpoint", "state"),
@@ -59,6 +60,7 @@ def test_plans_of_random_states_are_feasible_and_beat_the_rules(checkpoint, stat
     assert ("only routes and times" in plan.summary()[-1]) == (checkpoint == JOB_SHOP and "due" in orders)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("now", ["2024-03-29T19:00", "2024-10-25T19:00", "2024-03-29T03:00"])
 def test_nothing_runs_outside_working_hours_across_a_clock_change(now, tmp_path):
     orders = mid_shift(1)
@@ -126,6 +128,7 @@ def test_a_time_of_day_is_not_taken_for_a_duration():
         schedule_orders(orders, now=np.datetime64("2024-03-01T06:00"))
 
 
+@pytest.mark.slow
 def test_the_same_arguments_give_the_same_plan_and_effort_improves_it():
     orders = mid_shift(0, num_orders=25)
     first, again, idle = (schedule_orders(orders, effort=effort) for effort in (QUICK, QUICK, 0))
@@ -145,6 +148,7 @@ def test_a_pass_without_noise_is_that_of_evaluate_and_noise_varies_it(checkpoint
     assert not np.allclose(sampled.spans, expected.spans)
 
 
+@pytest.mark.slow
 def test_a_stopped_machine_that_is_not_needed_leaves_the_search_unchanged():
     orders = mid_shift(0, due=False, num_orders=12)
     spare = orders[orders["running"].isna()].iloc[:1].assign(machine="laser", time=900)

@@ -32,6 +32,7 @@ def checked(orders, scenario, count, sigma=0.0):
     return metrics
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sigma", [0.0, 0.4])
 @pytest.mark.parametrize("scenario", [JobShop, OrderBook])
 def test_random_states_pass_the_independent_checker(scenario, sigma, tmp_path):
@@ -40,6 +41,7 @@ def test_random_states_pass_the_independent_checker(scenario, sigma, tmp_path):
     assert all(len(shops) == 12 for shops in checked(tmp_path / "orders.csv", scenario, 12, sigma).values())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scenario", [JobShop, OrderBook])
 @pytest.mark.parametrize(
     ("rows", "makespan"),

@@ -103,6 +103,7 @@ def test_ambiguous_number_follows_the_strongest_clue(
     assert [bool(one and one[1]) for one in with_notes] == [noted] * len(with_notes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_readers_agree_and_misread_no_number_silently(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, seed: int

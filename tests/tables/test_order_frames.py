@@ -23,6 +23,7 @@ def read(columns, **options) -> Shop:
     return read_order_frame(pd.DataFrame(columns), ReadOptions(**options)).shops[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "convert",
     [

@@ -109,6 +109,7 @@ def test_machine_rows_change_no_inference():
     assert "Line 5: no order uses 'Saw', so its row is ignored. Did you mean 'saw'?" in more_notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rows", "message"),
     [
@@ -147,6 +148,7 @@ def test_dates_become_working_time():
     assert (shop.release.tolist(), shop.due.tolist()) == ([0, 48], [-2, 64])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("due", "local", "zoned"),
     [
@@ -169,6 +171,7 @@ def test_the_offset_of_now_is_that_of_the_hours():
     assert "pass --time_zone" in notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("zone", "offset"), [("UTC-3:30", "-0330"), ("UTC", "+0000"), ("Asia/Tokyo", "+0900")]
 )

@@ -91,6 +91,7 @@ def as_table(book: Routes, due: dict[str, int], rng: random.Random) -> str:
     return text.getvalue()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 def test_an_order_book_is_the_same_in_every_notation(seed: int) -> None:
     rng = random.Random(seed)
@@ -101,6 +102,7 @@ def test_an_order_book_is_the_same_in_every_notation(seed: int) -> None:
     np.testing.assert_equal(shop.due, [due[order] for order in shop.orders])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_a_damaged_table_gives_a_valid_shop_or_is_refused(seed: int) -> None:
     rng = random.Random(seed)
@@ -190,6 +192,7 @@ def test_steps_are_named_only_where_needed() -> None:
     assert read(STEPS + "A,Wash,a,1\nA,Cut,b,1\nA,Wash,a,1")[0].steps == ("Wash", "Cut", "Wash (2)")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("dates", "now", "release", "due"),
     [
@@ -209,6 +212,7 @@ def test_dates_become_times(dates: str, now: str | None, release: float, due: fl
     assert "Time 0 is 2024-" in notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "cell", ["9999-12-31 23:59:59", "31.12.9999", "99991231", "00000000", "0001-01-01", "1/1/1900"]
 )
@@ -253,6 +257,7 @@ def test_a_constant_sequence_does_not_hide_the_operations() -> None:
     assert routes(read(text, columns={"step": "Sequence"})[0]) == {"A": [{"a": 1, "b": 2}]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -340,6 +345,7 @@ def test_flexible_benchmarks_are_read(name: str, text: str) -> None:
     }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limit", "size"),
     [

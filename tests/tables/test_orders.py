@@ -80,6 +80,7 @@ def as_labelled_taillard(routes: Routes) -> str:
 TEXT_FORMATS = [as_csv, as_or_library, as_taillard, as_labelled_taillard]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", [*TEXT_FORMATS, as_workbook])
 def test_random_shops_survive_a_round_trip(file: Path, write: Callable[[Routes], str | bytes]) -> None:
     rng = random.Random(0)
@@ -92,6 +93,7 @@ def test_random_shops_survive_a_round_trip(file: Path, write: Callable[[Routes],
         assert shop.time.dtype == np.float64
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("write", TEXT_FORMATS)
 def test_mutated_files_are_read_or_refused(file: Path, write: Callable[[Routes], str]) -> None:
     rng = random.Random(1)
@@ -197,6 +199,7 @@ def test_limits_are_exact(file: Path, monkeypatch: pytest.MonkeyPatch, limit: st
     assert len(read(file, text)) == 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("head", "invalid"), [(HEADER, "a,m,x\n"), ("1 1\n", "x ")])
 def test_huge_files_are_refused_before_parsing(file: Path, head: str, invalid: str) -> None:
     with pytest.raises(TraceError, match="The limit is 200,000 operations"):
@@ -218,6 +221,7 @@ def test_a_refused_operation_is_located_in_the_file(file: Path) -> None:
             refuse_operations(str(file), shop, shop.time > 1.0, "time", "must be short")
 
 
+@pytest.mark.slow
 def test_taillard_instances_are_packaged_and_can_be_selected() -> None:
     path = "builtin:job_shop/taillard.csv.gz"
     shops = select_shops(read_shops(path), None, path)

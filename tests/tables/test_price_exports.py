@@ -57,6 +57,7 @@ def time_columns(layout: str, starts: pd.DatetimeIndex, label: str) -> dict[str,
     }[layout]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(len(CHANGES) * len(LAYOUTS)))
 def test_any_export_of_a_clock_change_gives_the_same_prices(seed: int) -> None:
     rng = np.random.default_rng(seed)

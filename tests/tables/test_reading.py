@@ -248,6 +248,7 @@ def test_hours_repeated_or_skipped_by_daylight_saving_get_typical_demand(
     assert not [note for note in demand.notes if "no row" in note or "earlier row" in note]
 
 
+@pytest.mark.slow
 def test_mean_of_a_repeated_hour_is_rounded_for_integer_resources(tmp_path: Path) -> None:
     hours = pd.date_range("2024-10-26", periods=72, freq="h", tz="UTC").tz_convert("Europe/Berlin")
     rows = pd.DataFrame(

@@ -160,6 +160,7 @@ def test_daily_jobs_keep_their_times_across_a_clock_change(tmp_path):
     assert np.diff(jobs.submit)[19] == 23 * HOUR
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "cpu_seconds"),
     [
@@ -188,6 +189,7 @@ def test_the_documented_command_asks_for_the_fields_of_the_real_export():
     assert f"--format {header.replace('|', ',')} " in manual.read_text()
 
 
+@pytest.mark.slow
 def test_upper_case_and_spaces_after_separators_change_nothing(tmp_path):
     text = (EXPORTS / "documented.txt").read_text()
     (tmp_path / "jobs.txt").write_text(text.replace("AllocTRES", "ALLOCTRES").replace("|", "| "))

@@ -262,6 +262,7 @@ def test_target_network_updates_at_the_configured_frequency_and_rate(make: Make)
     torch.testing.assert_close(networks.target.advantage.weight, expected)
 
 
+@pytest.mark.slow
 def test_env_runners_follow_the_epsilon_schedule(make: Make) -> None:
     sizes = {"num_envs": 64, "fragment_length": 4, "env_steps": 5 * 256}  # epsilon decays in 256 steps
     algorithm = make(kind="dqn", epsilon_end=0.0, **sizes)

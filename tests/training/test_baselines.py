@@ -72,6 +72,7 @@ def spare_core(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(baselines, "available_cores", lambda: 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "settings", "names"), [("test", {}, NAMES), ("gpu_carbon", FOUR_DAYS, [])])
 def test_cached_results_equal_computed_ones(
     folder: Path, monkeypatch: pytest.MonkeyPatch, name: str, settings: dict[str, Any], names: list[str]
@@ -84,6 +85,7 @@ def test_cached_results_equal_computed_ones(
     assert repr(cached) == repr(computed)
 
 
+@pytest.mark.slow
 def test_cached_schedules_keep_their_calendar(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -155,6 +157,7 @@ def test_results_that_ran_out_of_time_are_not_cached(folder: Path, config: Confi
     assert not folder.exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("old", "new"), [(b"1", b"2"), (b"{", b"\xff"), (b"checksum", b"other")])
 def test_damaged_files_are_ignored(folder: Path, config: Config, old: bytes, new: bytes) -> None:
     expected = plain(run_baselines(config, ["random"]))

@@ -75,6 +75,7 @@ class Scripted:
         return self.table[env.observations.argmax(2)]
 
 
+@pytest.mark.slow
 def test_score_adds_the_margin_over_the_champion_to_its_lead(tmp_path):
     problem = nim(tmp_path).environment
     perfect = Scripted(0, 0, 1, 0, 0)
@@ -124,6 +125,7 @@ def test_competitive_run_resumes_exactly(tmp_path):
     assert_same_training(whole, parts)
 
 
+@pytest.mark.slow
 def test_progress_shows_the_return_against_random_play(tmp_path):
     output = io.StringIO()
     with Experiment.start(nim(tmp_path), SessionOptions(Display(output, 0.0))) as experiment:
@@ -157,6 +159,7 @@ def test_benchmark_scores_a_competitive_game_against_random_play(tmp_path, monke
     assert (random["score"], trained["score"]) == (0.0, 1.0)
 
 
+@pytest.mark.slow
 def test_search_ranks_trials_by_their_return_against_random_play(tmp_path, monkeypatch):
     reports = []
     monkeypatch.setattr(search.tune, "report", reports.append)

@@ -95,6 +95,7 @@ def test_spare_episodes_of_the_last_batch_do_not_count(tmp_path: Path) -> None:
     assert run_policy(RandomPolicy(), factory, 33, 0).num_cut_off == 33
 
 
+@pytest.mark.slow
 def test_a_scenarios_cut_off_data_qualify_the_verdict() -> None:
     short = {"environment.max_episode_length": 2, "training.evaluation_episodes": 2}
     task = task_for(build_config("manufacturing", short))

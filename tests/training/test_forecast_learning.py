@@ -82,6 +82,7 @@ def test_an_agent_that_cannot_wait_learns_only_its_arrivals(config, agents):
     assert (update.skipped, update.accepted.tolist()) == (1, [agent > 0 for agent in agents])
 
 
+@pytest.mark.slow
 def test_agents_with_different_forecasters_each_update_their_own(config):
     states = [updated(config, [agent], times=agent)[0].get_state() for agent in (1, 2)]
     together, _ = updated(config, [1, 2], times=0)

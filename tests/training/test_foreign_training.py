@@ -283,6 +283,7 @@ def test_continuous_actions_may_have_several_axes(algorithm: str, alike: bool, t
     assert run_policy(load_policy(run), factory, 2, 0).per_agent.min() > 7.0  # of 10
 
 
+@pytest.mark.slow
 def test_recurrent_state_is_reset_for_each_episode(tmp_path: Path) -> None:
     config = foreign(tmp_path, model__recurrent_size=8, training__num_episodes=8)
     _, run = train(config)
@@ -557,6 +558,7 @@ def test_baseline_error_names_the_expected_signature():
         run_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)
 
 
+@pytest.mark.slow
 def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monkeypatch: Any) -> None:
     with (
         Experiment.start(foreign(tmp_path / "my runs", training__report=False)) as experiment,
@@ -570,6 +572,7 @@ def test_command_in_the_message_of_a_failed_run_resumes_it(tmp_path: Path, monke
     assert json.loads((experiment.run.path / "metrics.json").read_text())["status"] == "complete"
 
 
+@pytest.mark.slow
 def test_evaluate_command_that_resume_suggests_works(tmp_path: Path, capsys: Any) -> None:
     _, run = train(foreign(tmp_path, training__num_episodes=8, training__report=False))
     assert main(["resume", str(run), "--trust", "--training.evaluation_episodes", "2"]) == 2

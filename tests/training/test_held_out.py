@@ -71,6 +71,7 @@ def configured(kind, path, first=1):
     return configure(path)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", DATA)
 def test_a_copy_and_an_overlap_are_recognised(kind):
     policy = SimpleNamespace(config=configured(kind, "training.csv"))
@@ -93,6 +94,7 @@ def test_sessions_are_recognised_by_their_local_time_or_by_utc(hour):
     assert audit_comparison(sessions("test.csv", hour, timezone="Europe/Berlin"), policy).held_out is False
 
 
+@pytest.mark.slow
 def test_pods_are_recognised_without_their_names():
     policy = SimpleNamespace(config=configured("pods", "training.csv"))
     for first, held_out in ((1, False), (21, True)):
@@ -152,6 +154,7 @@ def test_carbon_is_held_out_only_in_another_period():
     assert audit_comparison(config.with_value(OPTIONS, {})).held_out is False
 
 
+@pytest.mark.slow
 def test_nameless_pods_match_only_as_a_whole_file():
     def pods(path, *counts):
         rows = [f"1000,1024,{gpus},1000,{count}" for gpus, count in enumerate(counts, 1)]
@@ -167,6 +170,7 @@ class OwnCloud(Cloud):
     """A user's subclass."""
 
 
+@pytest.mark.slow
 def test_a_subclass_is_audited_but_not_with_a_checkpoints_own_options():
     built_in = configured("pods", "training.csv")
     own, other = (

@@ -25,6 +25,7 @@ from camac_dra.utils.file_handler import json_bytes
 Numbers = st.floats(allow_nan=False, allow_infinity=False)
 
 
+@pytest.mark.slow
 @given(st.lists(st.dictionaries(st.sampled_from(["loss", "jain", "reward"]), Numbers), max_size=8))
 def test_curves_have_one_entry_per_iteration(rows: list[dict[str, float]]) -> None:
     history = TrainingHistory()

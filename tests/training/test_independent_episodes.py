@@ -125,6 +125,7 @@ ELSEWHERE = ["layout", "first_reset", "unseeded_in_reset", "random", "numpy", "t
 STATEFUL = ["history", "counter", "global_in_constructor"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seeding", ["reset", "method", *STATEFUL, *IN_CONSTRUCTOR, *ELSEWHERE])
 def test_all_rows_play_the_same_episodes_however_the_environment_seeds_itself(policy, seeding, monkeypatch):
     monkeypatch.setattr(

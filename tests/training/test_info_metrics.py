@@ -221,6 +221,7 @@ def test_incomplete_settings_are_refused(changes, message):
         build_config(settings(**changes))
 
 
+@pytest.mark.slow
 def test_the_metric_decides_the_checkpoint_and_the_verdict_against_the_return(tmp_path):
     run = train(tmp_path, "--training.evaluation_interval", "1", "--training.fragment_length", str(STEPS))
     evaluations = read(run / "metrics.json")["evaluations"]
@@ -247,6 +248,7 @@ def test_benchmarks_rank_the_baselines_by_the_metric(duel):
     assert {row["name"]: earned(row["measures"]) for row in rows[1:]} == {"patient": 0, "eager": -STEPS}
 
 
+@pytest.mark.slow
 def test_each_side_of_a_game_has_its_own_metrics(tmp_path):
     run = train(tmp_path, "--training.num_episodes", "4", factory_options={"duel": True})
     comparison = read(run / "comparison.json")

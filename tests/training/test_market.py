@@ -172,6 +172,7 @@ OVERLAPPING_GROUPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [

@@ -90,6 +90,7 @@ def game(tmp_path, name, options, **settings):
 # Constant signals
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "signal"),
     [

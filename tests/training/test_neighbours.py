@@ -84,6 +84,7 @@ def _repeat_warnings():
 # Learning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "edges", "solved"),
     [
@@ -179,6 +180,7 @@ def test_limit_keeps_the_nearest_neighbours(tmp_path):
     assert check_training_setup(config).neighbours == ((2,), (2,), (0,), (0,))
 
 
+@pytest.mark.slow
 def test_agents_without_any_neighbours_train(tmp_path):
     assert train(secrets(tmp_path, edges=[], training__num_episodes=8))[0] is Status.COMPLETE
 
@@ -204,6 +206,7 @@ def trained(tmp_path_factory):
     return config, train(config)[1]
 
 
+@pytest.mark.slow
 def test_all_ways_of_acting_agree_with_training(trained):
     config, run = trained
     policy = load_policy(run)
@@ -226,6 +229,7 @@ def test_all_ways_of_acting_agree_with_training(trained):
             view.step(expected)
 
 
+@pytest.mark.slow
 def test_acting_without_the_neighbours_observations_is_refused(trained):
     policy = load_policy(trained[1])
     with pytest.raises(ModelError, match="neighbours=observations"):
@@ -236,6 +240,7 @@ def test_acting_without_the_neighbours_observations_is_refused(trained):
         policy.actions(np.ones((1, 4, 2)), present=np.ones(4, bool))
 
 
+@pytest.mark.slow
 def test_policy_is_evaluated_in_the_topology_that_is_asked_for(trained):
     config, run = trained
     policy = load_policy_for(run, config.environment.with_value("topology", "ring"))
@@ -243,6 +248,7 @@ def test_policy_is_evaluated_in_the_topology_that_is_asked_for(trained):
     assert policy.actions(np.ones((1, 4, 2))).shape == (1, 4)
 
 
+@pytest.mark.slow
 def test_run_is_not_resumed_after_its_graph_file_changed(tmp_path):
     file = tmp_path / "graph.xml"
     nx.write_graphml(nx.path_graph("abcd"), file)

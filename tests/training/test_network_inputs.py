@@ -80,6 +80,7 @@ def test_default_settings_solve_the_penalty_game(tmp_path):
 # Pictures
 
 
+@pytest.mark.slow
 def test_pictures_stay_bytes_in_fragments_and_in_the_replay_buffer(tmp_path):
     algorithm = make_algorithm(foreign(tmp_path, LAMPS, model__type="dqn"))
     algorithm.train()

@@ -56,6 +56,7 @@ def test_logging_overview_curves_does_not_change_training(tiny: Any, monkeypatch
     assert [point.value for point in reference] == pytest.approx([rule.efficiency[0]] * 2)
 
 
+@pytest.mark.slow
 def test_every_shipped_run_has_previews_and_enough_iterations_for_ten_points(root: Path) -> None:
     too_short = []
     for file in (root / "rllib_configs").glob("*.yaml"):

@@ -88,6 +88,7 @@ def test_an_episode_waits_for_the_worker_that_plays_it(
     assert first == second
 
 
+@pytest.mark.slow
 def test_long_evaluations_use_their_indices_again(tmp_path: Path) -> None:
     (ports := tmp_path / "ports").mkdir()
     factory = ForeignFactory.of(gate_config(tmp_path, {"ports": str(ports)}).environment)

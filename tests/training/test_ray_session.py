@@ -158,6 +158,7 @@ def test_a_process_that_has_exited_is_not_waited_for(monkeypatch: pytest.MonkeyP
         services.get_node("address", "id")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:1", "nonsense", "http://127.0.0.1:1", "127.0.0.1:" + "9" * 30]
 )

@@ -97,6 +97,7 @@ def warnings(monkeypatch):
     return messages
 
 
+@pytest.mark.slow
 def test_each_purpose_gets_its_options_and_evaluate_notices_training_days(tmp_path, capsys):
     chosen = settings(3, starting(100), starting(200))
     (tmp_path / "config.json").write_text(json.dumps(chosen))

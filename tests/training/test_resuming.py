@@ -358,6 +358,7 @@ def game_with_data(path: str) -> Lamps:
     return Lamps()
 
 
+@pytest.mark.slow
 def test_changed_file_of_a_third_party_environment_is_reported(tmp_path: Path, caplog) -> None:
     (data := tmp_path / "levels.txt").write_text("easy")
     config = foreign(tmp_path, f"{__name__}.game_with_data", environment__factory_options={"path": str(data)})

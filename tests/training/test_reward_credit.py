@@ -214,6 +214,7 @@ def samples(fragment):
         yield number, time, int(row[2]), row
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("team_reward", [False, True])
 @pytest.mark.parametrize("kind", ["Parallel", "Tuples", "Turns", "Rounds", "Batch"])
 @pytest.mark.parametrize(("seed", "steps", "gamma"), [(0, 1, 1.0), (1, 3, 0.8), (2, 11, 0.8)])
@@ -258,6 +259,7 @@ def test_training_and_the_table_add_up_to_what_was_paid(kind, team_reward, seed,
     np.testing.assert_array_equal(shown, [episode.paid.sum(axis=0) for episode in finished()])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("team_reward", [False, True])
 @pytest.mark.parametrize("kind", ["Parallel", "Tuples", "Rounds"])
 def test_team_values_see_every_reward_in_the_step_that_paid_it(kind, team_reward):

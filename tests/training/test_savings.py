@@ -110,6 +110,7 @@ def test_optimum_runs_all_work_through_a_spike_in_a_busy_pool(tmp_path: Path, re
     assert row["gain"] > 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("factor", "offset"), [(1000.0, -5000.0), (1e-8, 0.0), (1.0, 500.0)])
 def test_shares_do_not_depend_on_the_unit_or_offset_of_the_price(
     tmp_path: Path, factor: float, offset: float
@@ -265,6 +266,7 @@ def test_savings_report_includes_the_episode_csv(config: Config) -> None:
     assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [-1.9, -10.0])
 def test_saving_is_an_amount_if_a_total_is_negative(tmp_path: Path, offset: float) -> None:
     config = priced(tmp_path, [3.0 + offset, 1.0 + offset] * 48, np.full((96, 1), 4.0), 48)

@@ -51,6 +51,7 @@ def compared(config: Config, *rules: str) -> Any:
     return task_for(config).compare(FirstInFirstOut(), rules, "RUN", None, None)
 
 
+@pytest.mark.slow
 def test_the_rival_is_the_best_rule(config: Config) -> None:
     assert compared(config, "mwkr", "spt").verdict.rival == "spt"
 

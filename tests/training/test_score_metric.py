@@ -119,6 +119,7 @@ def test_the_table_and_the_report_show_the_metric_in_place_of_the_optimum(furnac
     assert [row[0] for row in finding.sections[0].table.rows] == ["idle", "low", "full"]
 
 
+@pytest.mark.slow
 def test_the_metric_decides_checkpoints_and_benchmarks(furnace: Config) -> None:
     trained, rules = Run("furnace", "own", 0, furnace), Run("furnace", RULES, None, furnace)
     with Experiment.start(furnace.with_value("training.name", trained.name)) as experiment:

@@ -55,6 +55,7 @@ def test_search_ranks_trials_and_writes_the_best_configuration(
     assert Search(config, space, folder, samples=1).run(resume=True) == result
 
 
+@pytest.mark.slow
 def test_search_counts_as_interrupted_when_trials_are_left_unfinished(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

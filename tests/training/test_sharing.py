@@ -92,6 +92,7 @@ def assert_close_to(reference, learners):
             torch.testing.assert_close(learner.policies[name].state_dict(), expected, rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize(
     ("kind", "settings"),
@@ -129,6 +130,7 @@ def test_a_transposed_parameter_is_updated_and_restored_like_any_other():
             learner.set_state(to_plain(tensors_to_arrays(learner.get_state())), 100)
 
 
+@pytest.mark.slow
 def test_each_policy_is_trained_by_exactly_one_owner():
     config = config_of(policies="per_agent")
     learners = [make_learner(config, TOY) for _ in range(4)]  # one more than there are policies
@@ -174,6 +176,7 @@ def test_evolution_takes_the_step_of_one_learner():
     assert weights_checksum(learners[0]) == weights_checksum(learners[1])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "size"), [("market", None), ("gpu_carbon", None), ("cloud", "auction")])
 def test_bidding_replicas_stay_equal(name, size):
     config, factory = shipped(name, size)
@@ -184,6 +187,7 @@ def test_bidding_replicas_stay_equal(name, size):
     assert weights_checksum(learners[0]) == weights_checksum(learners[1]) != before
 
 
+@pytest.mark.slow
 def test_members_fail_when_a_peer_leaves_or_stays_silent():
     def leave_early(group):
         if group.rank:
@@ -220,6 +224,7 @@ def test_a_connected_peer_that_stays_silent_causes_a_timeout():
     in_group(2, stay_silent)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 2, 3, 5])
 def test_every_member_gets_the_same_sum(size):
     def reduce_all(group):

@@ -150,6 +150,7 @@ def test_allocation_problem_equals_that_of_one_process(actors, tiny, monkeypatch
     assert [outcome.failure for outcome in outcomes] == [None] * 8  # 2 modes, 3 rows of agents, 3 baselines
 
 
+@pytest.mark.slow
 def test_cheap_episodes_stay_in_one_process(log, tiny, monkeypatch):
     for module in (spreading, rows):
         monkeypatch.setattr(module, "CHEAP_SECONDS", 600.0)
@@ -403,6 +404,7 @@ def test_previews_wait_until_they_occupy_the_workers(actors, log, monkeypatch):
     assert len(batches) == 3
 
 
+@pytest.mark.slow
 def test_long_validation_shows_its_progress_without_workers(log, monkeypatch):
     monkeypatch.setattr(progress, "_LONG_SECONDS", -1.0)
     monkeypatch.setattr(progress, "_REFRESH_SECONDS", 3600.0)

@@ -66,6 +66,7 @@ def outputs(policy: JointPolicy, observations: np.ndarray, agents: list[int]) ->
     return [policy.actions(observations[:, agents], agents) for _ in range(2)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -179,6 +180,7 @@ def test_stacks_are_bounded_and_padded_to_at_most_twice_the_rows(monkeypatch: py
 # Learning
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("environment", "settings", "mapping"),
     [

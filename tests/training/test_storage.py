@@ -92,6 +92,7 @@ def test_settings_keep_the_name_that_release_3118b66_gave_their_run(tmp_path, se
         assert run.config.training.name == name
 
 
+@pytest.mark.slow
 def test_failed_run_is_resumed_by_repeating_the_command(train, monkeypatch):
     def fail(loop):
         raise ConfigurationError("broken")
@@ -294,6 +295,7 @@ def test_remote_storage_mirrors_checkpoint_pruning_but_outlives_the_local_folder
     assert checkpoints(tmp_path / "store") == {"iteration_000002": 3}
 
 
+@pytest.mark.slow
 def test_recent_checkpoints_reach_storage_even_when_pruning_overlaps_with_uploads(
     store, tmp_path, monkeypatch
 ):
@@ -319,6 +321,7 @@ def test_recent_checkpoints_reach_storage_even_when_pruning_overlaps_with_upload
     assert checkpoints(tmp_path / "store") == {"iteration_000030": 3}
 
 
+@pytest.mark.slow
 def test_lease_blocks_other_processes_until_it_expires(store, tmp_path):
     with (
         mirror.mirrored(lambda: store, tmp_path / "here", "url"),

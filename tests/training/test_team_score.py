@@ -54,6 +54,7 @@ def test_a_benchmark_ranks_by_the_team_return(tmp_path: Path) -> None:
     assert (scores["first_only"], scores["admit_all"]) == (3.5 / NUM_AGENTS, 8 / NUM_AGENTS)
 
 
+@pytest.mark.slow
 def test_validation_follows_the_team_return_and_a_resumed_run_is_scored_again(tmp_path: Path) -> None:
     with Experiment.start(gate_config(tmp_path, training__checkpoint_interval=1)) as experiment:
         experiment.train()

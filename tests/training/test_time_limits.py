@@ -35,6 +35,7 @@ def test_iteration_finishes_with_fewer_samples_when_the_time_limit_expires(small
         assert algorithm.counters.env_steps == num_envs * (1 + steps)
 
 
+@pytest.mark.slow
 def test_signal_interrupts_an_evaluation(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.training.training_loop.GRACE_SECONDS", 0.0)
     with Experiment.start(small(training__evaluation_interval=1)) as experiment:

@@ -156,6 +156,7 @@ def test_trainer_learns_the_small_problem(
     assert trainer.evaluate(20)["efficiency"] > random + 10.0
 
 
+@pytest.mark.slow
 def test_configured_optimizer_is_used(settings: dict[str, Any]) -> None:
     """SGD and Adam end up with different weights."""
     moved = []
@@ -167,6 +168,7 @@ def test_configured_optimizer_is_used(settings: dict[str, Any]) -> None:
     assert not same(*moved)
 
 
+@pytest.mark.slow
 def test_epsilon_and_learning_rate_follow_their_schedules(settings: dict[str, Any]) -> None:
     halved = 0.5 ** (1 / settings["environment"]["max_episode_length"])  # once per episode
     exploring = {"epsilon_decay": halved, "epsilon_end": 0.1}
@@ -239,6 +241,7 @@ def test_model_with_a_lambda_option_is_trained(settings):
     assert not same(before, weights(model))
 
 
+@pytest.mark.slow
 def test_two_trainers_can_update_the_same_model(settings: dict[str, Any]) -> None:
     model = dqn()
     first = trainer_of(settings, model)
@@ -388,6 +391,7 @@ def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_p
     assert {"model_weights.pt", "optimizer_state.pt", "config.yaml", "metrics.json"} <= names
 
 
+@pytest.mark.slow
 def test_incompatible_checkpoints_are_rejected_without_side_effects(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -473,6 +477,7 @@ def test_edges_added_to_the_environment_topology_are_used_in_training(settings: 
     assert trainer.evaluate(1)
 
 
+@pytest.mark.slow
 def test_weights_with_observation_statistics_must_be_loaded_before_creating_a_trainer(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:

@@ -188,6 +188,7 @@ def test_logging_environment_subclass_gets_the_same_evaluation_results_as_its_pa
     assert env.core.config == config.environment
 
 
+@pytest.mark.slow
 def test_training_in_one_environment_gives_a_reproducible_series_of_distinct_episodes() -> None:
     training = {"num_envs": 1, "num_workers": 1, "early_stopping": True, "evaluation_interval": 1}
     config = {"training": {**training, "evaluation_episodes": 1}}

@@ -156,6 +156,7 @@ OTHERS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("section", SECTIONS)
 @pytest.mark.parametrize("case", CASES)
 def test_code_is_imported_only_with_trust(

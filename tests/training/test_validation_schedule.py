@@ -53,17 +53,20 @@ def test_other_intervals_are_rejected(interval):
         build_config(None, {"training.evaluation_interval": interval})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("interval", "episodes"), [("auto", 1), (2, 3)])
 def test_cheap_or_explicit_validation_keeps_its_interval(short_run, interval, episodes):
     _, run = train(short_run(interval, episodes))
     assert validated_iterations(run) == [2, 4, 6, 7]
 
 
+@pytest.mark.slow
 def test_early_stopping_keeps_the_shortest_interval(short_run):
     _, run = train(short_run("auto", 3).with_value("training.early_stopping", True))
     assert validated_iterations(run)[:2] == [2, 4]
 
 
+@pytest.mark.slow
 def test_costly_validation_plays_a_tenth_of_the_steps_also_after_resuming(short_run):
     _, whole = train(short_run("auto", 3, "whole"))
     assert validated_iterations(whole) == [3, 7]  # a third one, in iteration 6, would make 18 steps for 140
@@ -73,6 +76,7 @@ def test_costly_validation_plays_a_tenth_of_the_steps_also_after_resuming(short_
     assert validated_iterations(parts) == [3, 7]
 
 
+@pytest.mark.slow
 def test_matchups_count_what_a_competitive_validation_plays(tmp_path, monkeypatch):
     config = foreign(tmp_path, f"{HERE}.Nim", 5, training__num_episodes=1)
     policy = load_policy(train(config)[1])

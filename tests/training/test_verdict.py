@@ -72,6 +72,7 @@ def test_equal_policies_rarely_win_or_lose(weeks: int, carried: float) -> None:
     assert np.mean([decide(each).outcome != "tie" for each in leads]) < 0.065
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hours", "patience", "count", "sample"),
     [(74, 2, 3, "day"), (96, 48, 2, "period"), (504, 2, 3, "week"), (30, 2, 1, "episode")],
@@ -86,6 +87,7 @@ def test_samples_cover_a_day_and_the_deadline(
     assert (verdict.interval is None) == (count == 1) == ("may be chance" in verdict.text())
 
 
+@pytest.mark.slow
 def test_win_does_not_cover_a_planner_that_ran_out_of_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -118,6 +120,7 @@ def untrained_save_half(monkeypatch: pytest.MonkeyPatch) -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("untrained_save_half")
 def test_saving_that_untrained_agents_match_is_no_win(tmp_path: Path) -> None:
     config = alternating(tmp_path)
@@ -126,6 +129,7 @@ def test_saving_that_untrained_agents_match_is_no_win(tmp_path: Path) -> None:
     assert "They do not beat untrained agents." in title(config, comparison)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("untrained_save_half")
 def test_untrained_agents_show_what_learning_adds(tmp_path: Path) -> None:
     comparison = compared(alternating(tmp_path), 0.0, 8.0, learning=Scripted("learning", 1.0, 7.0))
@@ -141,6 +145,7 @@ def optimal_planner(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(TracePlanner, "requests", Scripted("", 0.0, 8.0).requests)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("optimal_planner")
 def test_tie_with_the_planner_says_what_agents_add(tmp_path: Path) -> None:
     config = alternating(tmp_path)

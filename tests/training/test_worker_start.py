@@ -56,6 +56,7 @@ def run_config(folder: Path, options: dict[str, Any], **settings: Any) -> Config
     return foreign(folder / "runs", SIMULATOR, LENGTH, training__name="run", **settings)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("own_process", [False, True])
 def test_the_users_exception_is_found_behind_wrappers_and_libraries(options, caplog, own_process) -> None:
     factory = ForeignFactory(

@@ -32,6 +32,7 @@ def load(tmp_path, monkeypatch):
     return load
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pattern", "damage"),
     [
@@ -63,6 +64,7 @@ def test_a_disk_that_fills_after_the_index_is_written_does_not_revive_old_code(l
     assert [load(10)(1), load(10)(1)] == [11, 11]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("expression", "make"),
     [
@@ -85,6 +87,7 @@ def test_a_process_with_old_source_does_not_cache_its_code_for_the_new(load):
     assert [old(1), new(1)] == [2, 11]
 
 
+@pytest.mark.slow
 def test_importing_compiled_functions_does_not_load_numba():
     code = "import sys, camac_dra.planning.queue_loop; assert 'numba' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
@@ -100,6 +103,7 @@ def test_cached_code_runs_without_loading_the_compiler():
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
+@pytest.mark.slow
 def test_code_that_a_concurrent_writer_saved_under_the_same_name_is_not_used(load, tmp_path):
     assert [load(1)(1), load(1)(0.5)] == [2, 1.5]
     for_integers, for_floats = sorted(tmp_path.rglob("*.nbc"))

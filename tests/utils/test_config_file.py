@@ -71,6 +71,7 @@ def test_yaml_round_trips(data: Any) -> None:
     assert json.dumps(read) == json.dumps(data)  # tells 1 from 1.0 and from true
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_inline_yaml_is_one_line_and_round_trips(data: Any) -> None:
     assert "\n" not in inline_yaml(data)

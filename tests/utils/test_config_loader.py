@@ -92,6 +92,7 @@ def test_merge_combines_mappings_and_replaces_other_values() -> None:
     }
 
 
+@pytest.mark.slow
 @given(TWO_LEVELS, TWO_LEVELS, TWO_LEVELS)
 def test_merging_configurations_obeys_the_associative_idempotent_and_identity_laws(
     one: dict[str, Any], two: dict[str, Any], three: dict[str, Any]

@@ -160,6 +160,7 @@ def test_edges_with_larger_weights_are_drawn_longer() -> None:
     assert 1.4 < drawn[-1] / min(drawn) < 2.1
 
 
+@pytest.mark.slow
 def test_plots_have_a_white_background_in_any_matplotlib_style(tmp_path: Path) -> None:
     with style.context("dark_background"):
         Visualizer.plot_training_curves(METRICS, tmp_path / "a.png")

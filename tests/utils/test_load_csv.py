@@ -49,6 +49,7 @@ def load(folder: Path, content: bytes, name: str = "table.csv") -> pd.DataFrame:
     return DataLoader(folder).load_csv(name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", SAVED)
 def test_spreadsheet_exports_are_read(tmp_path: Path, name: str) -> None:
     pd.testing.assert_frame_equal(load(tmp_path, SAVED[name], name), FRAME)

@@ -61,6 +61,7 @@ def test_latest_assignment_wins_when_a_setting_has_two_names(config: dict[str, A
     assert config["model"]["action_size"] == 5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [

@@ -92,6 +92,7 @@ def test_commit_of_returns_the_git_hash_with_a_dirty_suffix_for_uncommitted_chan
     assert commit_of(code) is None, "no git"
 
 
+@pytest.mark.slow
 def test_provenance_names_the_copy_of_a_package_that_python_imports(tmp_path, monkeypatch):
     for name, version in (("Twice.Installed", "1.0"), ("twice_installed", "2.0")):
         metadata = tmp_path / version / f"twice_installed-{version}.dist-info"

@@ -186,6 +186,7 @@ def test_memory_estimate_includes_rollouts_model_weights_and_the_replay_buffer(
     assert estimate_training(pictures(ONE_ROW | settings)).memory < 5 * least
 
 
+@pytest.mark.slow
 def test_estimate_includes_the_action_space() -> None:
     assert estimate_training(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
 
@@ -255,6 +256,7 @@ def test_total_envs_is_reported_as_ignored_beside_num_envs(caplog):
 # Deadlines
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("observation_type", ["slack", "forecast", "partial", "full"])
 def test_sizes_match_the_observer_for_a_patience_given_as_a_duration(
     tmp_path: Path, observation_type: str
@@ -288,6 +290,7 @@ def test_designs_that_store_whole_queues_are_refused_with_long_patience(
     assert message.startswith("environment.patience of 2016 steps")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("zeros", [12, 19, 400])
 def test_absurd_patience_is_refused(monkeypatch: pytest.MonkeyPatch, zeros: int) -> None:
     message = rejection_message(monkeypatch, 2 * 10**9, environment__patience="1" + "0" * zeros)

@@ -38,6 +38,7 @@ def trace(tmp_path: Path) -> dict[str, Any]:
     }
 
 
+@pytest.mark.slow
 def test_a_trace_that_overflows_the_default_queue_gets_advice_that_works(
     trace: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -74,6 +74,7 @@ def shown(config):
     return repr(config.value_at(f"{OPTIONS}.config.routes"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", KEPT, ids=range(len(KEPT)))
 def test_value_is_the_same_in_training_and_in_every_stored_form(value, tmp_path):
     config = with_option(value)

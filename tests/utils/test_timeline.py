@@ -51,6 +51,7 @@ def random_calendar(rng: random.Random, today: int) -> Calendar:
     return Calendar(tuple(shifts), ((holiday, holiday + rng.randint(0, 1)),))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "day"), CLOCK_CHANGES)
 def test_working_time_equals_a_count_of_minutes(name, day):
     rng, zone, middle = random.Random(name), ZoneInfo(name), int(pd.Timestamp(day).timestamp())

@@ -104,6 +104,7 @@ def test_overdue_tasks_are_counted_across_restarts_unless_they_are_unmarked(tmp_
         assert (results(history)["overdue_jobs"], results(history)["abandoned_jobs"]) == counts
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stages", "runs", "on_time"),
     [
@@ -180,6 +181,7 @@ def test_kubernetes_counts_gpus_without_gpu_nodes_and_omits_its_own_cronjob():
         assert {job.team: job.size for job in scheduler.read().jobs} == {"maps": 32, "ads": 4}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("plant", ["slurm:", "kubernetes-jobs:"])
 @pytest.mark.parametrize("earlier_version", [False, True])
 def test_a_log_folder_keeps_its_unit(tmp_path, monkeypatch, plant, earlier_version):

@@ -200,6 +200,7 @@ def test_rolling_plan_accounts_for_the_risk_of_early_departure(tmp_path: Path) -
 
 
 # The price falls from 3 to 2, so a plan waits if stay * (value - 2) > value - 3.
+@pytest.mark.slow
 @pytest.mark.parametrize("planner", [OwnPlan, RollingPlan])
 @pytest.mark.parametrize(
     ("plan", "settings", "waits"),

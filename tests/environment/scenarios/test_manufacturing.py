@@ -253,6 +253,7 @@ def test_lost_share_metric_measures_tardiness_when_the_goal_is_to_minimise_tardi
             np.testing.assert_allclose(episodes["lost_share"], episodes["tardiness"] / best)
 
 
+@pytest.mark.slow
 def test_invalid_order_files_are_rejected(tmp_path: Path) -> None:
     for rows, options, message in (
         ("a saw 3", {}, r"orders.csv, line 2: machine must be a resource, got 'saw'"),

@@ -68,6 +68,7 @@ def garage() -> None:
     site(*rows)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("garage")
 def test_the_manuals_site_delivers_what_its_limits_allow() -> None:
     config = with_data(build_config(yaml.safe_load(RECIPE.block("yaml"))), "sessions.csv", {}, trains=True)
@@ -88,6 +89,7 @@ def test_the_manuals_command_trains_and_evaluates() -> None:
     assert json.loads(Path("all.json").read_text())["num_trained_on"] == 12
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("garage")
 @pytest.mark.parametrize("trains", [True, False])
 def test_data_replace_the_shipped_site(trains: bool) -> None:
@@ -103,6 +105,7 @@ def test_data_replace_the_shipped_site(trains: bool) -> None:
     assert (result["served_share"], result["cost"]) == pytest.approx(((40 + 20 + 90) / 200, 0.0))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [None, "full", "tariff"])
 def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
     site(*(f"s{n},2024-03-04 08:00,2024-03-04 16:00,80" for n in range(40)))
@@ -110,6 +113,7 @@ def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
     assert config.environment.capacities == {"power": pytest.approx(400.0, abs=1.0)}
 
 
+@pytest.mark.slow
 def test_plans_wait_for_a_cheap_tariff_if_this_sites_drivers_are_punctual() -> None:
     days = pd.date_range("2024-03-01", periods=40).strftime("%Y-%m-%d")
     site(*(f"a,{day} 08:00,{day} 17:00,5,{day} 17:00" for day in days))
@@ -130,6 +134,7 @@ def test_caltechs_risk_of_early_departures_is_the_estimated_one() -> None:
     assert 1.0 - hazard == pytest.approx(config.value_at(f"{SESSIONS}.plan.stay"), abs=1e-3)
 
 
+@pytest.mark.slow
 def test_a_busy_day_counts_by_its_demand_and_a_low_station_limit_is_named(
     capsys: pytest.CaptureFixture[str], caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -148,6 +153,7 @@ def test_sessions_that_are_cut_off_or_left_out_are_reported(caplog: pytest.LogCa
     assert "20.0% of the demand, are left out" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("stay", "price_zone", "timezone"),
     [

@@ -119,6 +119,7 @@ def test_the_order_that_feeds_the_bottleneck_has_the_pressure(tmp_path):
         assert seen[name][0] < seen[name][1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "sigma"), [(0, 0.0), (1, 0.0), (2, 0.5), (3, 2.0)])
 def test_every_policy_gives_each_shop_one_feasible_schedule(tmp_path, seed, sigma):
     orders = awkward_orders(tmp_path / "orders.csv", seed, unit=0.1)
@@ -150,6 +151,7 @@ def test_the_checker_rejects_infeasible_schedules(toy, right, wrong, message):
         checked_makespans(toy, schedule)
 
 
+@pytest.mark.slow
 def test_rules_match_job_shop_lib_and_tabu_search_finds_the_optimum(root):
     rows = read_rows(root / "tests/environment/scenarios/job_shop_makespans.csv")
     rows = [row for row in rows if row["instance"] in ("ft06", "la01", "la02")]
@@ -167,6 +169,7 @@ def observations(env, policy):
     return np.array(seen)[:, 0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", [1e-7, 1 / 60, 3600])
 def test_features_do_not_depend_on_the_unit_of_time(tmp_path, unit):
     first, second = (started(awkward_orders(tmp_path / f"{each}.csv", 4, each)) for each in (1, unit))
@@ -181,6 +184,7 @@ def test_features_do_not_depend_on_larger_shops_in_the_batch():
     np.testing.assert_array_equal(padded[: len(alone), :5], alone)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy_class", [*JobShop.heuristics, ByFeatures])
 def test_nothing_sees_a_real_time_before_its_operation_ends(policy_class, monkeypatch):
     def play():
@@ -221,6 +225,7 @@ def test_a_share_of_the_random_shops_has_one_slow_machine(share):
     assert np.mean(slow) == pytest.approx(share, rel=0.25)
 
 
+@pytest.mark.slow
 def test_replanning_shortens_schedules_under_uncertain_times():
     fixed, replanned = (
         evaluate(baselines.TabuPlanner(), problem(shapes=[[10, 6]], sigma=0.5, replanning_moves=moves), 20, 0)

@@ -15,6 +15,7 @@ def history(folder, column, values):
     return str(folder / "history.csv")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("column", "values", "earlier", "later"),
     [
@@ -80,6 +81,7 @@ def test_the_test_begins_with_the_real_later_half(tmp_path):
     assert all(set(sample.orders) < set(real.orders) and (sample.time == 1).all() for sample in samples)
 
 
+@pytest.mark.slow
 def test_rules_are_tuned_on_the_earlier_half_alone(tmp_path, caplog):
     def tuned(orders):
         policy = EarliestDueDate()

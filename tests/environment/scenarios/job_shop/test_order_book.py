@@ -122,6 +122,7 @@ def test_a_machine_waits_for_a_winner_on_its_way(table):
         assert evaluate(policy(), problem(orders), 1, 0).means()["tardiness"] == tardiness
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "sigma"), [(0, 0.0), (1, 0.0), (2, 0.5), (3, 2.0)])
 def test_the_checker_passes_every_policy_and_agrees_on_the_metrics(tmp_path, seed, sigma):
     orders = awkward_book(tmp_path / "orders.csv", seed, unit=0.1, sizes=(10, 10, 1))
@@ -135,6 +136,7 @@ def test_the_checker_passes_every_policy_and_agrees_on_the_metrics(tmp_path, see
         assert sigma or results[name].episodes["gap"].min() > -1e-9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy_class", POLICIES)
 def test_nothing_sees_an_order_before_its_release(policy_class, tmp_path, monkeypatch):
     orders = awkward_book(tmp_path / "orders.csv", 4, sizes=(24,))
@@ -154,6 +156,7 @@ def test_nothing_sees_an_order_before_its_release(policy_class, tmp_path, monkey
     np.testing.assert_equal(traces[1:], [traces[0]] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy_class", POLICIES)
 def test_nothing_sees_a_real_time_before_its_operation_ends(policy_class, tmp_path, monkeypatch):
     orders = awkward_book(tmp_path / "orders.csv", 5, sizes=(24,))
@@ -167,6 +170,7 @@ def test_nothing_sees_a_real_time_before_its_operation_ends(policy_class, tmp_pa
     assert delayed[-1][0] > steps[-1][0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy_class", [baselines.Expert, baselines.LocalSearch, ByFeatures])
 def test_rounds_give_the_winner_of_the_whole_auction(policy_class, tmp_path, monkeypatch):
     orders = awkward_book(tmp_path / "orders.csv", 6, sizes=(24,))
@@ -179,6 +183,7 @@ def test_rounds_give_the_winner_of_the_whole_auction(policy_class, tmp_path, mon
     np.testing.assert_array_equal(in_rounds.schedules[0].spans, whole.schedules[0].spans)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("unit", [1e-7, 1 / 60, 3600])
 def test_features_do_not_depend_on_the_unit_of_time(tmp_path, unit):
     books = (awkward_book(tmp_path / f"{each}.csv", 7, each, sizes=(24,)) for each in (1, unit))
@@ -215,6 +220,7 @@ def test_the_objective_selects_the_rules_and_the_score(table):
     assert OrderBook.score_metric(problem()).key == "tardiness"
 
 
+@pytest.mark.slow
 def test_the_baselines_rank_from_random_bids_to_the_search():
     shops = problem(sizes=[60], search_moves=60)
     results = (evaluate(each(), shops, 40, 0) for each in heuristics_of(shops).values())
@@ -243,6 +249,7 @@ def test_the_search_may_spend_its_whole_time_limit_on_one_plan(monkeypatch):
     assert min(limits) > 9e5
 
 
+@pytest.mark.slow
 def test_tuning_repairs_bad_constants_and_plays_as_the_environment_does():
     policy = baselines.TardinessCostWithSetups()
     unseen = started(num_envs=40, sizes=[60]).state.world

@@ -27,6 +27,7 @@ def test_operations_within_one_instant_keep_their_sequence():
     assert shift_left(zeros, zeros, *np.zeros((3, 3)), np.arange(3))[0].tolist() == [0, 1, 2]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [None, 0, 1, 2])
 def test_no_operation_is_delayed_or_fits_into_an_earlier_gap(seed, tmp_path, monkeypatch):
     orders = None if seed is None else awkward_orders(tmp_path / "orders.csv", seed)
@@ -41,6 +42,7 @@ def test_no_operation_is_delayed_or_fits_into_an_earlier_gap(seed, tmp_path, mon
             assert not ((earliest + shop.time[index] <= busy[:, 0]) & (earliest < start[index])).any()
 
 
+@pytest.mark.slow
 def test_nothing_moves_under_uncertain_times(monkeypatch):
     for shifted, original in with_and_without_shifting(problem(shapes=[[10, 6]], sigma=0.3), monkeypatch):
         np.testing.assert_array_equal(shifted.spans, original.spans)

@@ -49,6 +49,7 @@ def sequence_of(turns):
     return np.argsort(turns, kind="stable").argsort()
 
 
+@pytest.mark.slow
 def test_tiny_shops_reach_the_optimum_from_the_worst_start():
     for seed in range(100):
         shop = awkward_shop(seed, 7, 3, 3)
@@ -58,6 +59,7 @@ def test_tiny_shops_reach_the_optimum_from_the_worst_start():
         assert makespan(shop, found) == min(makespans), seed
 
 
+@pytest.mark.slow
 def test_awkward_shops_stay_feasible_and_never_get_worse():
     rng = np.random.default_rng(0)
     for seed in range(300):
