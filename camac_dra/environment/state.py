@@ -22,22 +22,37 @@ World = dict[str, np.ndarray]
 class Offer:
     """The request limits and prices that the agents face in one step, as set by the scenario.
 
-    Amounts are in resource units.
+    The axes are B environments, N agents, R resources, K capacity groups, L actions and X features. B or N
+    may have size 1 if the values do not vary along it. Amounts are in the units of
+    ``environment.resource_limits``.
 
-    An array's environment axis (B) or agent axis (N) may have size 1 if the values do not vary along it.
+    Attributes:
+        most: (B, N, R) each agent's maximum request, such as its queue or one machine hour. The winner of an
+            auction is granted all of it, and an agent with only zeros does not bid.
+        pending: (B, N, R) the open demand that the agent and the others observe. By default, ``most``.
+        capacity: (B, K, R) each group's capacity in this step; infinite where a group does not limit a
+            resource. Without groups, K is 1. By default, the configured capacities.
+        price: (B, N, R) the cost of being granted one fair share, on the scale of the agents' weights. If
+            the fair shares differ, the largest counts. By default, grants are free.
+        present: (B, N) booleans, true for the agents that act in this step. By default, all do.
+        order: (B, N) each agent's place in line, lowest first, for resolvers that serve agents one by one
+            and for equal bids. By default, the agent's index.
+        menu: (B, N, L, R) the request that each action makes, or (B, N, L) the index of the resource of
+            which it requests ``most``. By default, actions are amounts or bids.
+        features: (B, N, X) extra observations, or (B, N, L, X) with a row per action, scaled to about 1.
+            X is `Dynamics.num_features`, and L is `Dynamics.num_choices`.
+        recent: (B, N, R, P + 1) the demand that arrived in the last 0, 1, ... P steps, counting this one.
+            Only scenarios with deadlines (``environment.patience``) set it.
     """
 
-    most: np.ndarray  # (B, N, R) each agent's maximum request, such as its queue or a machine-hour
-    pending: np.ndarray | None = None  # (B, N, R) pending demand that other agents see; None: `most`
-    capacity: np.ndarray | None = None  # (B, K, R) infinite where a group does not bind; None: nominal
-    price: np.ndarray | None = None  # (B, N, R) per `Constraints.unit` granted; None: free
-    present: np.ndarray | None = None  # (B, N) bool, the active agents; None: all
-    order: np.ndarray | None = None  # (B, N) lowest first, for mechanisms that serve one by one; None: index
-    # (B, N, L, R) each action's request, or (B, N, L) the resource of which it requests `most`. If None,
-    # actions are amounts.
+    most: np.ndarray
+    pending: np.ndarray | None = None
+    capacity: np.ndarray | None = None
+    price: np.ndarray | None = None
+    present: np.ndarray | None = None
+    order: np.ndarray | None = None
     menu: np.ndarray | None = None
-    features: np.ndarray | None = None  # (B, N, X) or (B, N, L, X) extra observations, scaled to about 1
-    # (B, N, R, P + 1) arrivals in the last 0, 1, ... P steps, including this one; only with deadlines
+    features: np.ndarray | None = None
     recent: np.ndarray | None = None
 
 
@@ -45,14 +60,25 @@ class Offer:
 class Outcome:
     """The amounts of demand that were served, left waiting and lost in one step.
 
-    Amounts are arrays (B, N, R), in resource units.
+    The axes are B environments, N agents and R resources. Amounts are in the units of
+    ``environment.resource_limits``. The objective counts them in fair shares, as `Offer.price` does, and
+    averages over the resources.
+
+    Attributes:
+        demanded: (B, N, R) the demand that is new in this step. The service ratios refer to its sum.
+        served: (B, N, R) the demand that the grants met. Each fair share earns the agent's weight.
+        waiting: (B, N, R) the demand that pays for waiting in this step. Each fair share costs
+            ``environment.holding_cost`` times the agent's weight.
+        lost: (B, N, R) the demand that will never be served. Each fair share costs
+            ``environment.loss_cost`` times the agent's weight.
+        ended: (B, N) booleans, true for the agents that terminate, so that their past actions get no credit
+            for later rewards. By default, none does.
     """
 
-    demanded: np.ndarray  # new demand in this step
-    served: np.ndarray  # each unit earns the agent's weight
-    waiting: np.ndarray  # each unit costs `holding_cost` times the weight
-    lost: np.ndarray  # each unit costs `loss_cost` times the weight
-    # (B, N) bool, the agent terminated: its past actions have no further effect
+    demanded: np.ndarray
+    served: np.ndarray
+    waiting: np.ndarray
+    lost: np.ndarray
     ended: np.ndarray | None = None
 
 
