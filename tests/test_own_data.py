@@ -50,6 +50,7 @@ def flow_shop(num_orders):
     return "order,machine,time\n" + "".join(f"{n},lathe,2\n{n},drill,3\n" for n in range(num_orders))
 
 
+@pytest.mark.slow
 def test_own_orders_in_manufacturing(run):
     recipe = Recipe("docs/scenarios/manufacturing.md", "Your own orders")
     training, evaluation = recipe.commands
@@ -76,6 +77,7 @@ def test_own_orders_in_manufacturing(run):
     assert (rows["fifo"]["cut_off"], stored["held_out"]) == (0.75, None)
 
 
+@pytest.mark.slow
 def test_own_pods(run):
     recipe = Recipe("docs/scenarios/cloud.md", "Your own pods")
     training, evaluation = recipe.commands
@@ -156,12 +158,14 @@ def test_the_gap_is_measured_from_the_best_known_makespan(caplog):
     assert "ignores 'due_date'" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("second_start", "warns"), [(0, False), (2, True)])
 def test_an_optimal_start_that_a_rule_beats_is_reported(caplog, second_start, warns):
     play_orders(f"order,machine,time,optimal_start\na,saw,2,0\nb,mill,2,{second_start}\n")
     assert ("is not optimal" in caplog.text) == warns
 
 
+@pytest.mark.slow
 def test_breakdowns_get_steps_of_their_own():
     config = build_config("manufacturing", {OPTIONS: {"time_between_failures": 300}})
     rule = make_heuristic("spt", config)
@@ -169,6 +173,7 @@ def test_breakdowns_get_steps_of_their_own():
     assert evaluate(rule, with_data(config, None, {}, trains=True), 4, 0).means()["cut_off"] == 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("size", [None, "full"])
 @pytest.mark.parametrize("name", ["cloud", "manufacturing"])
 def test_the_shipped_configurations_have_room_for_their_data(name, size):
@@ -176,6 +181,7 @@ def test_the_shipped_configurations_have_room_for_their_data(name, size):
     assert with_data(config, None, {}, trains=True) == config
 
 
+@pytest.mark.slow
 def test_own_chain(run):
     (words,) = Recipe("docs/scenarios/supply_chain.md", "Your own chain").commands
     words[-1] = words[-1].replace("{", "{demand_deviation: 0, ")
@@ -205,21 +211,22 @@ def test_base_stock_levels_for_a_constant_demand_cover_the_lead_times():
     assert rule.levels.tolist() == [20 * 4, 20 * 10, 20 * 21]
 
 
-def test_own_scenario(run, tmp_path, monkeypatch):
-    """With a machine for each order, last_minute pays the prices of the hours just before the due date."""
-    recipe = Recipe("docs/scenarios.md", "Your own scenario")
-    Path("my_workshop.py").write_text(recipe.block("python"))
-    settings = recipe.block("yaml").replace("tests.environment.", "my_").replace("machines: 2", "machines: 5")
-    Path("my.yaml").write_text(settings)
-    monkeypatch.syspath_prepend(tmp_path)
-    _, _, rows = run(
-        ["evaluate"], "--config my.yaml --policy last_minute --heuristics none --episodes 1 --seed 3"
-    )
-    episode = record_episodes(build_config("my.yaml").environment, 1, 3)
-    margins = 1.0 - np.ravel(episode.draws)
-    orders = zip(episode.world["left"][0].astype(int), episode.world["due"][0].astype(int), strict=True)
-    earned = sum(margins[due - hours : due].sum() for hours, due in orders)
-    assert rows["last_minute"]["efficiency"] == pytest.approx(earned)
+def test_own_scenario(run, root):
+    """In each hour, earliest_due_date gives the machines that work to the open orders that are due first."""
+    path = root / "examples" / "workshop.yaml"
+    arguments = "--policy earliest_due_date --heuristics none --episodes 1 --seed 3"
+    _, _, rows = run(["evaluate", "--config", str(path)], arguments)
+    episode = record_episodes(build_config(path).environment, 1, 3)
+    left = episode.world["left"][0].copy()
+    due = episode.world["due"][0]
+    tardiness = 0.0
+    for hour, machines in enumerate(np.ravel(episode.draws).astype(int)):
+        for order in sorted(np.flatnonzero(left), key=due.__getitem__)[:machines]:
+            left[order] -= 1
+            if not left[order]:
+                tardiness += max(hour + 1 - due[order], 0)
+    assert set(np.ravel(episode.draws)) == {1, 2}
+    assert rows["earliest_due_date"]["tardiness"] == tardiness > 0
 
 
 def test_own_trace_and_reward():

@@ -27,8 +27,8 @@ from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.config.config_loader import build_config
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1]))
-from simpy_shop import SimPyShop, make_server, random_orders
+sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
+from examples.simpy_shop import SimPyShop, make_server, random_orders
 
 MIB = 2**20
 TOLERANCE = 0.01  # of the tardiness

@@ -27,7 +27,7 @@ from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, PlantError, TraceError
-from experiments.simpy_shop import SimPyShop, make_server, random_orders
+from examples.simpy_shop import SimPyShop, make_server, random_orders
 
 SHIPPED = "builtin:order_book"
 RULE = ["deploy", "--config", "order_book", "--policy", "expert", "--interval", "0"]

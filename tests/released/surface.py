@@ -47,11 +47,11 @@ def surface(run: Path | None = None) -> dict[str, Any]:
 
 
 def names() -> dict[str, Any]:
-    """Describe what packages list in ``__all__``, what the documentation imports, and moved names."""
+    """Describe what packages list in ``__all__``, what the docs and examples import, and moved names."""
     package = importlib.import_module("camac_dra")
     below = [module.name for module in pkgutil.walk_packages(package.__path__, "camac_dra.") if module.ispkg]
     public = {(name, one) for name in below for one in getattr(importlib.import_module(name), "__all__", ())}
-    for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
+    for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "examples").glob("*.py")):
         for module, listed in re.findall(r"^from (camac_dra[\w.]*) import ([\w, ]+)", page.read_text(), re.M):
             public |= {(module, name.split(" as ")[0].strip()) for name in listed.split(",")}
     public |= {(old, name) for old, new in MOVED.items() for names in new.values() for name in names.split()}

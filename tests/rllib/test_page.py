@@ -20,16 +20,12 @@ def test_rllib_docs_examples_run(
     ray_cluster: Any, root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
     text = (root / "docs" / "rllib.md").read_text()
-    blocks = re.findall(r"(?:^`(\w+\.py)`:\n\n)?^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
+    blocks = re.findall(r"^```python\n(.*?)^```", text, re.DOTALL | re.MULTILINE)
     assert len(blocks) >= 6
     monkeypatch.chdir(tmp_path)
-    monkeypatch.syspath_prepend(tmp_path)
     namespace: dict[str, Any] = {"__name__": "__main__"}
     built = []
-    for name, code in blocks:
-        if name:
-            (tmp_path / name).write_text(code)
-            continue
+    for code in blocks:
         exec(code, namespace)
         built += [namespace["algorithm"]] if namespace.get("algorithm") not in (None, *built) else []
     for algorithm in built:
@@ -37,4 +33,4 @@ def test_rllib_docs_examples_run(
     assert "gave_way" in capsys.readouterr().out
     policy = load_policy(tmp_path / "trained_by_rllib", trust=True)
     assert policy.config is not None
-    assert policy.config.environment.mechanism == "my_rules.smallest_first"
+    assert policy.config.environment.mechanism == "examples.resolver.smallest_first"

@@ -228,16 +228,12 @@ def test_learner_is_told_of_the_settings_of_other_algorithms(small, caplog, lear
 
 
 @pytest.mark.parametrize("several", [False, True])
-def test_documented_learner_applies_action_masks(root, tmp_path, monkeypatch, several) -> None:
+def test_example_learner_applies_action_masks(tmp_path, several) -> None:
     """Its loss uses the probabilities with which the actions were sampled."""
-    code = re.search(r"`my_learner.py`:\s+```python\n(.*?)```", (root / "docs/custom.md").read_text(), re.S)
-    example: dict[str, Any] = {"__name__": __name__}
-    exec(code[1], example)
-    monkeypatch.setitem(globals(), "Reinforce", example["Reinforce"])
     config = foreign(
         tmp_path,
         "tests.training.foreign_environments.Forbidding",
-        model__type=f"{__name__}.Reinforce",
+        model__type="examples.learner.Reinforce",
         environment__factory_options={"in_infos": several, "several": several},
     )
     algorithm = make_algorithm(config)

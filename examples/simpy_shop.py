@@ -1,10 +1,12 @@
-"""A small shop in SimPy behind HTTP, as an example for ``deploy --plant``. It shares no code with camac_dra.
+"""A running shop: the shipped agents dispatch a SimPy simulation over HTTP. Needs ``pip install simpy``.
 
-    python experiments/simpy_shop.py --port 8080
-    python -m camac_dra.run deploy --checkpoint builtin:order_book --plant http://127.0.0.1:8080 --interval 1
+    python -m examples.simpy_shop
 
-Orders arrive and are cancelled, machines stop, and a foreman sometimes ignores the advice. The shop prints
-its tardiness once all orders are done, and serves until Ctrl-C. Times are in minutes.
+Orders arrive and are cancelled, machines stop, and a foreman sometimes ignores the advice. After about half a
+minute, expect the summary of the deployment, and the shop's weighted tardiness. Times are in minutes.
+
+The shop stands in for your own system, so only `dispatch` uses camac_dra. With ``--serve PORT``, the shop
+waits for a ``deploy --plant`` command instead, as in docs/running_shop.md.
 """
 
 from __future__ import annotations
@@ -13,6 +15,7 @@ import argparse
 import json
 import math
 import random
+import threading
 import time
 from collections.abc import Generator
 from contextlib import suppress
@@ -20,7 +23,12 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
-import simpy
+from camac_dra.deployment.running_shop import ShopRequest, deploy_shop
+
+try:
+    import simpy
+except ModuleNotFoundError:
+    raise SystemExit("This example needs SimPy: pip install simpy") from None
 
 FAMILIES = ("steel", "brass", "nylon")
 SETUP = 3
@@ -142,6 +150,11 @@ class SimPyShop:
                 for order in self.open.values():
                     self._try_start(order, min(order.steps), machine)
 
+    def result(self) -> str:
+        """Return a line on the work so far."""
+        work = f"{len(self.started)} operations, {self.unfinished} orders left"
+        return f"Shop:        {work}, weighted tardiness {self.tardiness:.0f}"
+
     def _try_start(self, order: Order | None, step: int, machine: Machine) -> None:
         """Start a step only if it can start now. This check makes repeated and outdated advice harmless."""
         is_waiting = order is not None and order.machine is None and step == min(order.steps)
@@ -235,21 +248,40 @@ def make_server(shop: SimPyShop, port: int = 0) -> HTTPServer:
     return HTTPServer(("127.0.0.1", port), Handler)
 
 
+def dispatch(shop: SimPyShop, server: HTTPServer) -> None:
+    """Deploy the shipped agents as Ray actors until all orders are done."""
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    request = ShopRequest(checkpoint="builtin:order_book", interval=0.0)
+    url = f"http://127.0.0.1:{server.server_port}"
+    deployed = deploy_shop(url, request, stop=lambda: not shop.unfinished)
+    server.shutdown()
+    print(deployed.text())
+    print(shop.result())
+
+
+def serve(shop: SimPyShop, server: HTTPServer) -> None:
+    """Answer requests until Ctrl-C."""
+    while shop.unfinished:
+        server.handle_request()
+    print(shop.result(), flush=True)
+    server.serve_forever()
+
+
 def main() -> None:
-    """Serve a shop until Ctrl-C."""
+    """Open a shop, and dispatch or only serve it."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--port", type=int, default=8080)
+    parser.add_argument("--serve", type=int, metavar="PORT", help="only serve the shop, until Ctrl-C")
     parser.add_argument("--orders", type=int, default=30, help="the number of orders")
-    parser.add_argument("--speed", type=float, default=2.0, help="minutes per second; 0 for lock-step")
+    parser.add_argument("--speed", type=float, default=0.0, help="minutes per second; 0 for lock-step")
     parser.add_argument("--faults", type=float, default=0.05, help="the probability of each kind of fault")
     args = parser.parse_args()
     shop = SimPyShop(random_orders(args.orders), speed=args.speed, faults=args.faults)
-    with make_server(shop, args.port) as server, suppress(KeyboardInterrupt):
+    with make_server(shop, args.serve or 0) as server, suppress(KeyboardInterrupt):
         print(f"The shop is at http://127.0.0.1:{server.server_port}", flush=True)
-        while shop.unfinished:
-            server.handle_request()
-        print(f"Done: {len(shop.started)} operations, weighted tardiness {shop.tardiness:.0f}", flush=True)
-        server.serve_forever()
+        if args.serve is None:
+            dispatch(shop, server)
+        else:
+            serve(shop, server)
 
 
 if __name__ == "__main__":
