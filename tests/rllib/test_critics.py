@@ -84,6 +84,7 @@ def sampling(config: Any) -> Iterator[tuple[ArrayEnvRunner, Any]]:
         runner.stop()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sharing", ["shared", "per_agent"])
 @pytest.mark.parametrize(
     "rota", [["012"] * 8, ["012", "01", "0", "02", "2", "12", "01", "012"]], ids=["present", "absent"]

@@ -33,6 +33,7 @@ def sessions(tmp_path):
     return {**sizes, "dynamics": {"kind": "sessions", "sessions": section}}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [PPOConfig, PPOArrays, PPOAuctions])
 @pytest.mark.parametrize(("evaluates", "orders"), [(False, 2), (True, 3)])
 def test_only_evaluation_runners_play_the_held_out_shops(kind, evaluates, orders):

@@ -74,6 +74,7 @@ def test_pipelines_hold_the_configured_connectors(runner: MultiAgentEnvRunner) -
     assert type(inputs.connectors[0]) is MeanStdFilter
 
 
+@pytest.mark.slow
 def test_each_runner_has_its_own_seed_or_none() -> None:
     def seed_of(seed: int | None, index: int) -> int | None:
         runner = ArrayEnvRunner(config=small("PPOArrays").debugging(seed=seed), worker_index=index)

@@ -118,6 +118,7 @@ def runner_for(resolver, problem=PROBLEM):
     return AuctionEnvRunner(config=config.training(rollouts_per_problem=len(RANKINGS)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("resolver", ["highest_bid", delegate, top_two, second, lowest, remainder])
 def test_the_expected_gradient_is_that_of_the_expected_return(resolver, monkeypatch):
     scores = torch.tensor([0.3, -0.5, 0.9, 0.1], requires_grad=True)
@@ -147,6 +148,7 @@ def test_the_expected_gradient_is_that_of_the_expected_return(resolver, monkeypa
     torch.testing.assert_close(estimate, exact)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "resolver", [pro_rata, reserve_price, low_reserve_price, clear_margin, delegate_without_extras]
 )

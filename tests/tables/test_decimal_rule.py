@@ -64,6 +64,7 @@ def readings(path: Path, caplog: pytest.LogCaptureFixture) -> list[tuple[list[fl
     return results
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("separator", "cells", "other", "first", "noted"),
     [

@@ -37,6 +37,7 @@ def check(folder, document, **options) -> None:
     assert series.starts.tolist() == [time.timestamp() for time in TIMES]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "document",
     [

@@ -137,6 +137,7 @@ def test_all_columns_are_read_and_described() -> None:
         assert phrase in notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "route", "note"),
     [

@@ -77,6 +77,7 @@ def test_any_export_of_a_clock_change_gives_the_same_prices(seed: int) -> None:
     np.testing.assert_array_equal(table.mean_prices(table.series[0], unix, seconds), prices)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", ["2024-03-30", "2024-10-26"])
 @pytest.mark.parametrize(
     ("headings", "row"),

@@ -144,6 +144,7 @@ def test_joined_exports_count_each_run_once(tmp_path):
     assert unit_hours(demand) == {"AllocTRES cpu": 968}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(7))
 def test_any_job_name_in_any_position_loses_no_job(tmp_path, seed):
     rng = random.Random(seed)

@@ -59,6 +59,7 @@ def test_only_workers_draw_shops_at_random(kind: str, orders: str) -> None:
     assert set(running(first)) != set(running(second))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("worker", "in_evaluation", "is_in_order"), [(0, False, True), (1, False, False), (1, True, True)]
 )

@@ -148,6 +148,7 @@ def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps
     assert Days.steps < config.training.evaluation_episodes * STEPS
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"order": "reset"}, {"order": "reset", "quiet": 10}, {"count": 1}])
 def test_copies_that_ignore_their_seeds_are_reported(options, warnings):
     warn_of_repeats(build_config(settings(**options)))

@@ -228,6 +228,7 @@ READERS: dict[str, Callable[[dict[str, Any], str], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reader", READERS)
 @pytest.mark.parametrize(("section", "name"), [("model", "state_size"), ("environment", "observation_size")])
 def test_every_way_of_reading_a_section_returns_the_current_observation_size(

@@ -85,6 +85,7 @@ class Yard(Dynamics):
     assert read(scenario.options_of(problem).file) == "new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["../outside/fee.txt", "ignored.txt", ".hidden", "runs/fee.txt"])
 @pytest.mark.parametrize("is_absolute", [False, True])
 @pytest.mark.parametrize(("own", "problem"), [("new", None), ("stale", "differs from"), (None, "is missing")])

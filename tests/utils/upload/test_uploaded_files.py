@@ -69,6 +69,7 @@ def test_later_pattern_takes_a_file_back_in(project, patterns):
     assert project.upload() == {"depot.py", "data/keep.txt"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_ignore_rules_agree_with_git(project, seed):
     rng = random.Random(seed)
