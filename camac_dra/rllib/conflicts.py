@@ -29,7 +29,8 @@ class ConflictResolution(RLlibCallback):
     ``result["env_runners"]["conflicts"]`` holds these metrics, averaged over recent episodes:
 
     - ``rate``: the fraction of steps in which the agents requested more than a capacity limit allows. It is
-      computed for each limit, and then averaged over the limits.
+      computed for each limit, and then averaged over the limits. In a shop, it is the fraction of the
+      operations that had to wait.
     - ``fairness``: Jain's index of the service that the agents received.
     - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
 
