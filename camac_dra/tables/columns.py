@@ -23,7 +23,9 @@ from camac_dra.tables.io.files import Cells
 from camac_dra.utils.tabular.decimals import Choice, Clues, DecimalRule
 
 _MAJORITY = 0.8  # share of the cells that determines a column's type
-_PAIRS = r"^[^=,\s]+=[^=,\s]+(,[^=,\s]+=[^=,\s]+)+$"
+_PAIR = r"[^=,\s]+=[^=,\s]+"
+_PAIRS = f"^{_PAIR}(,{_PAIR})+$"
+_TRES_PAIRS = f"^{_PAIR}(,{_PAIR})*$"  # under this heading, even a single pair is a resource
 _MAX_KEYS = 100  # in such pairs; with more, the keys are data and would each take a whole column
 MISSING_TEXTS = [
     "",
@@ -205,7 +207,7 @@ def _split_key_values(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
         tres = re.fullmatch("(?i)(Alloc|Req)TRES", name)  # lists only the resources that a job has
         if tres:
             texts = pc.utf8_trim_whitespace(texts)
-        if share(texts, _PAIRS) <= (0.0 if tres else _MAJORITY):
+        if share(texts, _TRES_PAIRS if tres else _PAIRS) <= (0.0 if tres else _MAJORITY):
             yield name, column
             continue
         found = [dict(re.findall(r"([^=,]+)=([^=,]+)", text)) for text in texts.to_pylist()]
