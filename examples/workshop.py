@@ -44,6 +44,7 @@ class Workshop(Dynamics):
 
     heuristics = (EarliestDueDate,)
     num_features = 3
+    shared_metrics = ()  # TensorBoard then shows only the `figures`
 
     @classmethod
     def score_metric(cls, problem: EnvironmentConfig) -> ScoreMetric:
