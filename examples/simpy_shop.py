@@ -5,8 +5,9 @@
 Orders arrive and are cancelled, machines stop, and a foreman sometimes ignores the advice. After about half a
 minute, expect the summary of the deployment, and the shop's weighted tardiness. Times are in minutes.
 
-The shop stands in for your own system, so only `dispatch` uses camac_dra. With ``--serve PORT``, the shop
-waits for a ``deploy --plant`` command instead, as in docs/running_shop.md.
+Most of this file is the simulation, which stands in for your own system. To connect yours, read only
+`make_server` and `dispatch`. With ``--serve PORT``, the shop waits for a ``deploy --plant`` command instead,
+as in docs/running_shop.md.
 """
 
 from __future__ import annotations

@@ -75,6 +75,13 @@ def test_some_of_the_orders_are_late_but_less_so_than_under_the_rule(
 
 
 @pytest.mark.slow
+def test_holding_the_logged_jobs_saves_carbon(capsys: pytest.CaptureFixture[str]) -> None:
+    Path("camac_dra").symlink_to(ROOT / "camac_dra")
+    assert main(arguments_of(shlex.split(TABLE["jobs.txt"]))) == 0
+    assert "21.7 %" in " ".join(capsys.readouterr().out.split())
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("example", ["network.py", "resolver.py", "messages.py", "learner.py", "pipe.py"])
 def test_own_code_trains(example: str, capsys: pytest.CaptureFixture[str]) -> None:
     words = arguments_of(command_of(example))

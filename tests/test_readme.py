@@ -104,7 +104,9 @@ def test_links_and_images_are_not_broken(page: str, root: Path) -> None:
 
 @pytest.mark.parametrize("name", TEXTS)
 def test_files_mentioned_in_the_docs_exist(name: str, root: Path) -> None:
-    named = set(re.findall(r"\b(?:rllib_configs|cluster|examples|experiments|docs|camac_dra)/[\w./-]+\w", TEXTS[name]))
+    named = set(
+        re.findall(r"\b(?:rllib_configs|cluster|examples|experiments|docs|camac_dra)/[\w./-]+\w", TEXTS[name])
+    )
     assert named
     missing = [name for name in named if not (root / name).exists()]
     assert missing == []

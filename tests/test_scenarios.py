@@ -120,5 +120,6 @@ def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -
         [sys.executable, "-c", program], cwd=tmp_path, env=environment, capture_output=True, text=True
     )
     assert result.stdout.startswith(str(installed)), result.stderr
-    assert set(re.findall(r"^(\w+)  +\w", result.stdout, re.MULTILINE)) == {*FIELDS, "default"}
+    listed = set(re.findall(r"^(\w+)  +\w", result.stdout, re.MULTILINE))
+    assert listed == {"job_shop", "order_book", *FIELDS, "default"}
     assert result.stdout.endswith("smart_grid: valid\n")

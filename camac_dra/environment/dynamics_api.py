@@ -71,7 +71,8 @@ class Dynamics(ABC):
         has_uneven_returns: whether the scale of the returns differs widely between episodes. `PPOAuctions`
             then standardises each problem's advantages separately.
         shared_metrics: those of the metrics that all scenarios share which are meaningful in this one, such
-            as ``("utilisation", "jain")``; None for all. TensorBoard shows only these and the `figures`.
+            as ``("utilisation", "jain")``; None for all. TensorBoard omits the others, even if one of the
+            `figures` replaces them.
         closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
@@ -110,8 +111,8 @@ class Dynamics(ABC):
         if not set(self.shared_metrics or ()) <= set(SHARED_METRICS):
             raise ConfigurationError(
                 f"{type(self).__name__}.shared_metrics: must be a tuple of names from "
-                f"{', '.join(SHARED_METRICS)}, got {self.shared_metrics!r}. A scenario's own figures are "
-                "always shown"
+                f"{', '.join(SHARED_METRICS)}, got {self.shared_metrics!r}. Figures with other names "
+                "are always shown"
             )
         for setting, names in (
             ("agent_names", problem.agent_names),

@@ -13,22 +13,27 @@ from camac_dra.run import main
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
-WORKSHOP = str(Path(__file__).parents[2] / "examples" / "workshop.yaml")
+WORKSHOP = str(Path(__file__).with_name("workshop.yaml"))
+
+
+@pytest.mark.slow
+def test_custom_scenario_is_trained_and_compared_with_heuristics(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    options = ["--training.output_dir", str(tmp_path), "--training.name", "run", "--quiet"]
+    assert main(["--config", WORKSHOP, "--training.num_episodes", "100", *options]) == 0
+    comparison = json.loads((tmp_path / "run" / "comparison.json").read_text())
+    rows = {row["name"]: row["measures"] for row in comparison["rows"]}
+    assert {"trained", "greedy", "last_minute"} < set(rows)
+    assert "myopic" not in rows  # it needs a queueing scenario
+    assert comparison["optimum"] is None
+    assert rows["greedy"]["served"] == pytest.approx(rows["greedy"]["demanded"])
 
 
 def test_marginal_credit_works_with_a_custom_scenario() -> None:
-    without_auction = {
-        **build_config(WORKSHOP).environment.model_dump(exclude_unset=True),
-        "dynamics": {"kind": "examples.workshop.Workshop", "options": {"stops": 0.0}},
-        "mechanism": "whole",
-        "action_type": "discrete",
-        "action_size": 2,
-        "max_multiple": None,
-        "credit": "marginal",
-    }
-    env = VectorEnvironment(without_auction, 2, seed=1)
+    env = VectorEnvironment(build_config(WORKSHOP), 2, seed=1)
     env.reset()
-    result = env.step(np.ones((2, 10), int))
+    result = env.step(np.ones((2, 5), int))
     granted = result.info["grants"][..., 0] > 0.0  # (B, N)
     assert granted.sum(axis=1).tolist() == [2, 2]
     # Each agent that got a machine displaced another, and nothing is overdue yet.

@@ -137,6 +137,8 @@ def test_train_and_evaluate_commands_work_with_rllib(
     events = EventAccumulator(str(tmp_path / "run"))
     events.Reload()
     assert {"training/reward", "training/loss", "evaluation/score"} <= set(events.Tags()["scalars"])
+    for name in ("rate", "fairness", "gave_way"):
+        assert 0.0 < events.Scalars(f"conflicts/{name}")[-1].value <= 1.0 + 1e-6
 
 
 @pytest.mark.parametrize(

@@ -190,12 +190,12 @@ def test_the_documented_command_asks_for_the_fields_of_the_real_export():
     assert f"--format {header.replace('|', ',')} " in manual.read_text()
 
 
-@pytest.mark.slow
 def test_a_single_resource_under_tres_is_an_amount(tmp_path):
     rows = [row | {"AllocTRES": "gres/gpu=2"} for row in USUAL]
     assert read(tmp_path, rows, "Account,Submit,Elapsed,AllocTRES").resources == ["AllocTRES gres/gpu"]
 
 
+@pytest.mark.slow
 def test_upper_case_and_spaces_after_separators_change_nothing(tmp_path):
     text = (EXPORTS / "documented.txt").read_text()
     (tmp_path / "jobs.txt").write_text(text.replace("AllocTRES", "ALLOCTRES").replace("|", "| "))

@@ -19,7 +19,7 @@ from camac_dra.deployment.runtime.connection import close_plant, describe_plant,
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
-from camac_dra.deployment.runtime.reporter import FLOW_TAGS, SHADOW_TAGS, Reporter
+from camac_dra.deployment.runtime.reporter import Reporter, omitted_tags
 from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
@@ -110,7 +110,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
-    if (scope := task_for(config).describe_deployment()) is not None:
+    task = task_for(config)
+    if (scope := task.describe_deployment()) is not None:
         say(scope)
     held_out = config.environment.held_out()
     notes = dynamics_class(held_out).data_notes(held_out)  # now, since the file may change during the run
@@ -127,9 +128,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, folder)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        omitted: tuple[str, ...] = () if request.options.shadow else SHADOW_TAGS
-        if dynamics_class(held_out).makes_schedules:
-            omitted += FLOW_TAGS
+        omitted = omitted_tags(task.curves(), shadow=request.options.shadow)
         report = Reporter(say, steps, learning, writer, omitted)
         deployment = stack.enter_context(
             Deployment(

@@ -7,16 +7,26 @@ from collections import deque
 from collections.abc import Callable, Mapping
 
 from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.training.evaluation.curve_selection import CurveSelection
 from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter
 
 REWARD = "environment/reward"  # the tag of a step's total reward in a third-party environment
 OPEN_ORDERS = "shop/open_orders"  # the tag of their number in a running shop
 _PLOTTED = ("granted/", "applied/", REWARD, OPEN_ORDERS)
-SHADOW_TAGS = ("applied/", "allocation/shadow_gain")  # otherwise a copy of the grants, and 0
-# A shop's decisions are its conflicts, each grants whole machines, and its reward comes at the end.
-FLOW_TAGS = ("granted/", "applied/", "allocation/conflict", "allocation/jain", "allocation/reward")
+_SHADOW_TAGS = ("applied/", "allocation/shadow_gain")  # outside shadow mode, a copy of the grants, and 0
+_TAGS_BY_METRIC = {  # the episode metrics whose steps these tags show
+    "granted": ("granted/", "applied/", "allocation/conflict"),
+    "jain": ("allocation/jain",),
+    "reward": ("allocation/reward",),
+}
 _TRAFFIC_TAGS = ("bus/", "decision/")  # many deployments exchange no messages
 _MAX_PLOTTED_DECISIONS = 5_000  # number of most recent decisions to plot
+
+
+def omitted_tags(curves: CurveSelection, *, shadow: bool) -> tuple[str, ...]:
+    """Return the prefixes of the tags that carry no information in a deployment of this kind."""
+    undeclared = [tag for metric, tags in _TAGS_BY_METRIC.items() if not curves.shows(metric) for tag in tags]
+    return (*undeclared, *(() if shadow else _SHADOW_TAGS))
 
 
 class Reporter:

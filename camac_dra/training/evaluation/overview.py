@@ -10,13 +10,14 @@ import shutil
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import get_args
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.evaluation.tasks.task import BaselineKind, Task
 from camac_dra.training.evaluation.third_party.competition import Champion
 from camac_dra.training.evaluation.verdict import Verdict
 from camac_dra.training.evaluation.workers.spreading import Planned
@@ -25,8 +26,6 @@ from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
-
-_RIVAL_PREFIXES = ("best_rule_", "best_search_")  # of their folders; see `Task.baseline_kind`
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
@@ -98,8 +97,8 @@ def write_references(
     Raises:
         OutputError: the disk is full or the folder cannot be written.
     """
-    for prefix in _RIVAL_PREFIXES:  # an earlier comparison may have had another rival
-        for earlier in run.glob(f"{prefix}*"):
+    for kind in get_args(BaselineKind):  # an earlier comparison may have had another rival
+        for earlier in run.glob(f"best_{kind}_*"):
             shutil.rmtree(earlier, ignore_errors=True)
     for rule in rules:
         _write_reference(task, rule, run, steps, background)

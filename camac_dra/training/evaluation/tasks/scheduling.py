@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
@@ -13,6 +13,7 @@ from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, Base
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
+from camac_dra.training.evaluation.tasks.task import BaselineKind
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
@@ -44,7 +45,7 @@ class SchedulingTask(AllocationTask):
         """Omit the length, which depends on the bids."""
         return f"{self.config.training.num_episodes} episodes"
 
-    def baseline_kind(self, name: str) -> Literal["rule", "search"]:
+    def baseline_kind(self, name: str) -> BaselineKind:
         """Call a central planner a search, as the table does."""
         heuristic = self.heuristics().get(name)
         return "search" if heuristic is not None and heuristic.central else "rule"

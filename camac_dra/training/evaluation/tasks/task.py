@@ -27,6 +27,8 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.utils.schema import Config
 
+BaselineKind = Literal["rule", "search"]
+
 
 @dataclass(frozen=True)
 class Task(ABC):
@@ -209,7 +211,7 @@ class Task(ABC):
         """Return the jobs of `compare` that can be cached and computed during training, in order."""
         return []
 
-    def baseline_kind(self, name: str) -> Literal["rule", "search"]:
+    def baseline_kind(self, name: str) -> BaselineKind:
         """Return the noun for the baseline ``name`` in TensorBoard."""
         return "rule"
 
