@@ -24,6 +24,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
+from camac_dra.coordination.bus.locks import interrupt_safe
 from camac_dra.coordination.bus.outbox import Outbox
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.wire import (
@@ -67,7 +68,7 @@ class Link:
     The state records which acknowledgements and published values still have to be sent to the shard.
     """
 
-    lock: threading.RLock = field(default_factory=threading.RLock)
+    lock: threading.RLock = field(default_factory=lambda: interrupt_safe(threading.RLock()))
     session: int = 0
     ready: bool = False
     incarnation: str = ""
@@ -108,7 +109,7 @@ class BusClient:
         self.links = [Link() for _ in range(num_shards)]
         self.closed = ""
         self._wake = wake
-        self._lock = threading.Lock()  # guards ``inboxes``
+        self._lock = interrupt_safe(threading.Lock())  # guards ``inboxes``
         self._unregistered: dict[str, Offsets] = {}  # final offsets of agents unregistered here
         self._next_cleanup = 0.0
         self._sequence = itertools.count()  # of published values

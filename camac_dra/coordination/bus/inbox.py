@@ -21,6 +21,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
+from camac_dra.coordination.bus.locks import interrupt_safe
 from camac_dra.coordination.bus.wire import (
     DELIVERED,
     REJECTED,
@@ -82,7 +83,7 @@ class Inbox:
         self.auto_ack = auto_ack
         self.implicit = implicit  # opened by a receive call, not by `register`
         self.hosted = False  # whether the shard has accepted the registration
-        self.lock = threading.Lock()
+        self.lock = interrupt_safe(threading.Lock())
         self.changed = threading.Condition(self.lock)
         self.closed = ""  # the reason for closing; empty while open
         self.waiting = 0  # number of blocked threads

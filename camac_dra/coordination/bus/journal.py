@@ -33,6 +33,7 @@ from typing import Any, BinaryIO, NamedTuple
 from filelock import lock_descriptor
 
 from camac_dra.coordination.bus import definitions
+from camac_dra.coordination.bus.locks import interrupt_safe
 from camac_dra.coordination.bus.wire import EnvelopeRun, RawEnvelope
 from camac_dra.migrations import journal as legacy
 from camac_dra.utils.errors import JournalError, MessageError
@@ -122,7 +123,7 @@ class Journal:
         self._settled: deque[tuple[str, str, int]] = deque()
         self._order = itertools.count(1)  # tickets: a write covers all calls with an earlier ticket
         self._written: float = 0
-        self._write_lock = threading.Lock()  # held for the duration of a write
+        self._write_lock = interrupt_safe(threading.Lock())  # held for the duration of a write
         self._failed: Exception | None = None
         self._closing = threading.Event()
         self._thread = threading.Thread(

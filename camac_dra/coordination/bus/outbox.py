@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from camac_dra.coordination.bus.locks import interrupt_safe
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.wire import Ack, Block, EnvelopeRun, RawEnvelope, Segment
@@ -95,7 +96,7 @@ class SendQueue:
     def __init__(self, recipient: str, shard: int, sender_session: str, max_count: int, first: int) -> None:
         self.recipient = recipient
         self.shard = shard
-        self.lock = threading.Lock()
+        self.lock = interrupt_safe(threading.Lock())
         self.changed = threading.Condition(self.lock)
         self.outstanding = 0  # number of unsettled messages
         self.bytes = 0
@@ -255,7 +256,7 @@ class Outbox:
         self._max_queue_size = max_queue_size
         self._wake = wake
         self._journal = journal
-        self._lock = threading.Lock()  # guards ``queues``
+        self._lock = interrupt_safe(threading.Lock())  # guards ``queues``
         self._first = 1  # a new queue's first sequence number, above those of all dropped queues
         self._dead_letters: dict[
             tuple[str, str, int], tuple[str, RawEnvelope]
