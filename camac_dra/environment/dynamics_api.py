@@ -71,8 +71,8 @@ class Dynamics(ABC):
         has_uneven_returns: whether the scale of the returns differs widely between episodes. `PPOAuctions`
             then standardises each problem's advantages separately.
         shared_metrics: those of the metrics that all scenarios share which are meaningful in this one, such
-            as ``("utilisation", "jain")``; None for all. TensorBoard omits the others, even if one of the
-            `figures` replaces them.
+            as ``("utilisation", "jain")``; None for all. TensorBoard omits the others, and any of the
+            `figures` that has one of their names.
         closing_advice: a sentence for the end of a run, and the arguments of a command, in which ``RUN``
             stands for the run's folder.
         Settings: the schema that validates ``environment.dynamics.options`` for a custom scenario, which
@@ -259,7 +259,14 @@ class Dynamics(ABC):
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return scenario-specific episode metrics, (B,) each, such as a makespan or a profit.
 
-        They are reported alongside the metrics that all scenarios share, and replace those of the same name.
+        They are reported alongside the metrics that all scenarios share.
+        """
+        return {}
+
+    def redefined_metrics(self, world: World) -> dict[str, np.ndarray]:
+        """Return the scenario's own values, (B,) each, for those of the `shared_metrics` that need them.
+
+        The usual ones count steps, which is wrong if steps differ in duration.
         """
         return {}
 

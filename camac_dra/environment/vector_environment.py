@@ -287,8 +287,8 @@ class VectorEnvironment:
     def measures(self) -> list[dict[str, float]]:
         """Return the metrics of each environment's episode so far.
 
-        The metrics are the results of `compute_episode_metrics` and `Dynamics.figures`, plus ``earned``.
-        ``earned`` is the total reward before credit assignment and before any reward shaping.
+        They come from `compute_episode_metrics`, `Dynamics.redefined_metrics` and `Dynamics.figures`. In
+        addition, ``earned`` is the total reward before credit assignment and before any reward shaping.
         """
         rows = compute_episode_metrics(self._totals, self.constraints, self.state.time)
         for env_index, row in enumerate(rows):
@@ -299,8 +299,9 @@ class VectorEnvironment:
             else:
                 parts = [row[f"objective_{name}"] for name in OBJECTIVES]
                 row["earned"] = float(self.preferences[env_index] @ parts)
-        columns = self.dynamics.figures(self.state.world)
-        if (cut_off := self.dynamics.cut_off_share(self.state.world)) is not None:
+        world = self.state.world
+        columns = {**self.dynamics.redefined_metrics(world), **self.dynamics.figures(world)}
+        if (cut_off := self.dynamics.cut_off_share(world)) is not None:
             columns = {**columns, "cut_off": cut_off}
         for name, column in columns.items():
             for row, value in zip(rows, column, strict=True):

@@ -222,7 +222,7 @@ def test_result_tables_match_precomputed_values(finished_runs: list[Run], tmp_pa
     half = [row["share"] for row in findings.profiles if row["threshold"] == pytest.approx(0.5)]
     assert half == [0.5, 0.0]
     headings, rows = findings.cells()
-    assert headings == ["scenario", "a", "b", "best rule"]
+    assert headings == ["scenario", "a", "b", "best baseline"]
     assert [row[0] for row in rows] == ["near", "far", "all"]
     assert rows[1][1:] == ["50.0 [50, 50]", "40.0", "60.0 rule"]
 
@@ -252,7 +252,7 @@ def test_results_are_written_as_csv_files_and_an_html_report(
         assert set(known.split()) <= set(table.columns), name
     page = (tmp_path / "report.html").read_text()
     assert "<h1>a learns best.</h1>" in page
-    assert "far: rule, a simple rule, reaches 60.0 %, while trained agents reach 50.0 %." in page
+    assert "far: the baseline rule reaches 60.0 %, while trained agents reach 50.0 %." in page
     assert {path.stem for path in (tmp_path / "pictures").iterdir()} == {
         "profiles",
         "learning_near",
@@ -372,7 +372,7 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     results = {path: path.stat().st_mtime_ns for path in folder.glob("runs/*/result.json")}
     assert len(results) == 2
     assert results[rules.path / "result.json"] == rules_finished
-    assert "best rule" in capsys.readouterr().out
+    assert "best baseline" in capsys.readouterr().out
 
     assert main(words) == 0
     assert "2 of 2 runs are already done" in capsys.readouterr().err

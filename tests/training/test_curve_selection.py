@@ -47,6 +47,11 @@ def test_manufacturing_shows_no_metric_that_counts_steps():
     assert shown("manufacturing")[1] == {"score", "gap", "tardiness", "own"}
 
 
+def test_progress_shows_a_scenarios_own_metric_with_its_own_sign(root):
+    task = task_for(build_config(root / "examples" / "workshop.yaml"))
+    assert task.describe_progress(None, {"score": -26.5}) == "validation tardiness 26.5"
+
+
 @pytest.mark.parametrize("declared", [("utilization",), "waited"])
 def test_an_unknown_shared_metric_is_refused(monkeypatch, declared):
     monkeypatch.setattr(JobShop, "shared_metrics", declared)

@@ -75,5 +75,6 @@ class Reporter:
         milliseconds = 1000.0 * metrics["decision/latency"]
         if OPEN_ORDERS in metrics:
             return f"{metrics[OPEN_ORDERS]:,.0f} open orders, latency {milliseconds:.0f} ms"
-        reward = metrics[REWARD if REWARD in metrics else "allocation/reward"]
-        return f"reward {reward:.4g}, latency {milliseconds:.0f} ms"
+        tag = REWARD if REWARD in metrics else "allocation/reward"
+        reward = f"reward {metrics[tag]:.4g}, " if self._is_logged(tag) else ""
+        return f"{reward}latency {milliseconds:.0f} ms"

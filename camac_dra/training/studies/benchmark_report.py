@@ -69,7 +69,7 @@ MIN_RUNS = 3  # per algorithm; with fewer, differences may be due to chance
 NOTES = (
     "Scores on test episodes, from 0 % (random actions) to 100 % (the optimum). Scores are interquartile "
     "means over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
-    "100 % is the best rule. If, in addition, no rule beats random actions, 100 % is the best run.\n"
+    "100 % is the best baseline. If, in addition, none beats random actions, 100 % is the best run.\n"
     "The label 'all' covers the scenarios that every algorithm ran on."
 )
 
@@ -159,7 +159,7 @@ class BenchmarkResults:
             best = self._best_rule(scenario)
             rule = "" if best is None else f"{100 * best['score']:.1f} {best['algorithm']}"
             rows.append([scenario, *(shown.get(name, "-") for name in self.algorithms), rule])
-        return ["scenario", *self.algorithms, "best rule"], rows
+        return ["scenario", *self.algorithms, "best baseline"], rows
 
     def table(self) -> ScreenTable:
         """Return the scores as a terminal table."""
@@ -187,10 +187,10 @@ class BenchmarkResults:
             rule = self._best_rule(scenario)
             trained = max(100 * row["score"] for row in group)
             if rule is not None and not self._has_optimum(scenario):
-                top = "rule" if rule["score"] > 0.0 else "training run"
+                top = "baseline" if rule["score"] > 0.0 else "training run"
                 cautions.append(f"{scenario}: no optimum is known, so 100 % is the best {top}.")
             if rule is not None and 100 * rule["score"] >= trained:
-                rule_result = f"{rule['algorithm']}, a simple rule, reaches {100 * rule['score']:.1f} %"
+                rule_result = f"the baseline {rule['algorithm']} reaches {100 * rule['score']:.1f} %"
                 cautions.append(f"{scenario}: {rule_result}, while trained agents reach {trained:.1f} %.")
         if (min_runs := min(row["runs"] for row in self.scores)) < MIN_RUNS:
             count = f"{min_runs} run{'s' * (min_runs > 1)}"
@@ -241,7 +241,7 @@ class BenchmarkResults:
             for row in rows
         ]
         if rule is not None:
-            cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
+            cells.append([f"{rule['algorithm']}, the best baseline", f"{100 * rule['score']:.1f}", "none"])
             dots.append(make_dot_entry(rule["score"], is_main_series=False))
         headings = ("policy", "score [95 %]", "runs")
         table = PageTable("Normalised score, in %", headings, cells, names[0], dots=dots)

@@ -110,7 +110,7 @@ class JobShop(ShopScenario):
             return after, Outcome(nothing, nothing, nothing, nothing)
         served, lost = np.zeros((2, *grants.shape))
         served[finished] = world["operation_counts"][finished]
-        lost[finished] = served[finished] * self._gaps(after)[finished, None, None]
+        lost[finished] = served[finished] * self.figures(after)["gap"][finished, None, None]
         return after, Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
 
     def data_records(self) -> Records | None:

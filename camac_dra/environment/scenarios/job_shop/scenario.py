@@ -91,11 +91,12 @@ class ShopScenario(Dynamics):
         """Return None: the real times are drawn at reset."""
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the makespan, its relative excess over `Shop.reference`, and the `floor_metrics`."""
-        return {"makespan": world["clock"], "gap": self._gaps(world), **floor_metrics(world)}
+        """Return the makespan, and its relative excess over `Shop.reference`."""
+        return {"makespan": world["clock"], "gap": gap(world["clock"], world["best"], world["gap_origin"])}
 
-    def _gaps(self, world: World) -> np.ndarray:
-        return gap(world["clock"], world["best"], world["gap_origin"])
+    def redefined_metrics(self, world: World) -> dict[str, np.ndarray]:
+        """Return the `floor_metrics`."""
+        return floor_metrics(world)
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""

@@ -128,7 +128,7 @@ class Task(ABC):
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the progress bar's remark on the latest training reward and validation, if there are any."""
         parts = [] if reward is None else [f"reward {reward:.4g}"]
-        if validation is not None and (metric := ScoreMetric.of(self.config.environment)):
+        if validation is not None and (metric := self.score_axis()):
             parts.append(f"validation {metric.key} {validation['score'] / metric.factor:.4g}")
         elif validation is not None:
             parts.append(f"validation {validation['score']:.4g}")

@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.scenarios.dispatching import ShortestTime
+from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.models.heuristics.rules import RandomRequests
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
@@ -40,6 +41,12 @@ def assert_match_the_schedules(result):
 def test_a_small_shop_has_the_metrics_computed_by_hand(tmp_path):
     means = evaluate(ShortestTime(), problem(write(tmp_path / "shop.csv", SMALL)), 1, 0).means()
     assert [means[name] for name in NAMES] == pytest.approx([12 / 18, (2 + 3) / 4, 2 / 4])
+
+
+def test_a_subclass_is_rewarded_for_its_own_gap_and_keeps_the_true_metrics(tmp_path, monkeypatch):
+    monkeypatch.setattr(JobShop, "figures", lambda self, world: {"gap": np.full_like(world["clock"], 0.25)})
+    means = evaluate(ShortestTime(), problem(write(tmp_path / "shop.csv", SMALL)), 1, 0).means()
+    assert (means["lost_share"], means["utilisation"]) == pytest.approx((0.25, 12 / 18))
 
 
 def test_a_larger_shop_in_the_batch_changes_nothing(tmp_path):
