@@ -25,6 +25,7 @@ class _GuardedLock:
         self._lock = lock
         self.acquire = lock.acquire
         self.release = lock.release
+        self.locked = lock.locked  # for `threading.Condition`
 
     def __enter__(self) -> None:
         acquired: list[bool] = []
