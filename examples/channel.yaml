@@ -23,4 +23,5 @@ training:
   batch_size: 600
   num_epochs: 2
   evaluation_interval: 20
+  evaluation_episodes: 100
   agent_ids: false  # the stations are alike

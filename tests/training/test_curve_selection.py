@@ -37,10 +37,16 @@ def test_a_shop_shows_its_objective_its_declared_metrics_and_any_figure(config, 
 
 
 def test_the_score_is_shown_if_no_other_curve_stands_for_it():
-    makespan = {"environment.score_metric": "makespan", "environment.score_mode": "min"}
-    overview, validation = shown("job_shop", makespan)
+    maximised = {"environment.score_metric": "utilisation", "environment.score_mode": "max"}
+    overview, validation = shown("job_shop", maximised)
     assert "1_score" in overview
     assert "score" in validation
+
+
+def test_a_simulators_minimised_metric_is_drawn_under_its_own_name_and_sign(root):
+    curves = task_for(build_config(root / "examples" / "channel.yaml"), probe=False).curves()
+    assert curves.overview({"score": -0.9, "info/delay": 0.9}) == {"0_overview/0_delay": 0.9}
+    assert curves.shows("score")
 
 
 def test_manufacturing_shows_no_metric_that_counts_steps():

@@ -12,7 +12,7 @@ from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 OVERVIEW = "0_overview"  # sorts before all other groups
 TRAINING_REWARD = f"{OVERVIEW}/4_training_reward"
 _SCORE = "score"
-_OBJECTIVE_TAGS = {GAP.key: "0_gap", TARDINESS.key: "0_tardiness", _SCORE: "1_score"}
+_SCORE_TAGS = {GAP.key: "0_gap", TARDINESS.key: "0_tardiness", _SCORE: "1_score"}
 _OTHER_TAGS = {"cost": "2_cost", "lost_share": "3_lost_share"}
 _DECLARED_TAGS = {"utilisation": "5_utilisation", "waited": "6_waited"}  # only if a scenario names them
 _SOURCES = {"avg_reward": "reward", "std_reward": "reward"}  # the shared metrics behind derived ones
@@ -53,14 +53,15 @@ class CurveSelection:
         return {f"{group}/{name}": value for name, value in metrics.items() if self.shows(name)}
 
     def overview(self, metrics: Mapping[str, Any]) -> dict[str, float]:
-        """Return an evaluation's main metrics by their tags in the overview."""
-        tags = _OTHER_TAGS | {
-            name: tag for name, tag in _OBJECTIVE_TAGS.items() if self.objective in (name, _SCORE)
-        }
-        if self.shared_metrics is not None:
-            tags |= _DECLARED_TAGS
-        return {
-            f"{OVERVIEW}/{tag}": round(metrics[name], _DECIMALS)
-            for name, tag in tags.items()
-            if name in metrics and self.shows(name)
-        }
+        """Return an evaluation's main metrics by their tags in the overview.
+
+        A metric that is minimised appears under its own name, in place of the negative ``score``.
+        """
+        tags = _OTHER_TAGS | ({} if self.shared_metrics is None else _DECLARED_TAGS)
+        minimised = {}
+        if (metric := self.score_metric) is not None and metric.mode == "min":
+            minimised[f"0_{metric.key}"] = metrics[_SCORE] / metric.factor
+        else:
+            tags |= _SCORE_TAGS
+        values = {tag: metrics[name] for name, tag in tags.items() if name in metrics and self.shows(name)}
+        return {f"{OVERVIEW}/{tag}": round(value, _DECIMALS) for tag, value in (minimised | values).items()}

@@ -96,6 +96,9 @@ class AllocationTask(Task):
     def _checkpoint_score(self, result: EvaluationResult) -> float:
         return result.score
 
+    def _checkpoint_metric(self) -> ScoreMetric | None:
+        return self.scenario_metric()
+
     def scenario_metric(self) -> ScoreMetric | None:
         """Return the `deciding_metric`, unless it is the objective."""
         metric = deciding_metric(self.config.environment)
@@ -105,13 +108,13 @@ class AllocationTask(Task):
         """Return the metrics that the scenario declares."""
         return CurveSelection(
             dynamics_class(self.config.environment).shared_metrics,
-            self.scenario_metric(),
+            self._checkpoint_metric(),
             has_critic=self.config.learns != AUCTION_PPO,
         )
 
     def score_axis(self) -> ScoreMetric | None:
-        """Return the `scenario_metric`, unless it is the reward."""
-        metric = self.scenario_metric()
+        """Return the scenario's deciding metric, unless it is the objective or the reward."""
+        metric = self._checkpoint_metric()
         return super().score_axis() if metric in (None, REWARD) else metric
 
     def check_env(self, env: VectorMultiAgentEnvironment) -> None:

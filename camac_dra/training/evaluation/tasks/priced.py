@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic
 from camac_dra.models.heuristics.rules import GreedyAgreed
 from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
@@ -50,6 +51,9 @@ class PricedTask(AllocationTask):
         if self._is_ranked_by_ledger and result.ledger is not None:
             return result.ledger.score
         return super()._checkpoint_score(result)
+
+    def _checkpoint_metric(self) -> ScoreMetric | None:
+        return None if self._is_ranked_by_ledger else super()._checkpoint_metric()
 
     def _comparison_factory(
         self, results: Sequence[EvaluationResult], baselines: BaselineResults

@@ -30,7 +30,7 @@ class SchedulingTask(AllocationTask):
         if validation is None:
             return ""
         if (metric := self.scenario_metric()) and metric.key != GAP.key:
-            return f"validation {metric.label} {validation[metric.key]:.4g}"
+            return f"validation {metric.label} {validation[metric.key]:,.5g}"
         return f"validation {self._gap_label()} {100.0 * validation['gap']:.1f} %"
 
     def score_axis(self) -> ScoreMetric | None:

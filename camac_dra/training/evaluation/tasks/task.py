@@ -84,7 +84,7 @@ class Task(ABC):
 
     def curves(self) -> CurveSelection:
         """Return the metrics that TensorBoard shows."""
-        return CurveSelection()
+        return CurveSelection(score_metric=ScoreMetric.of(self.config.environment))
 
     def score_axis(self) -> ScoreMetric | None:
         """Return the label and the scale on which readers get validation scores; None for plain scores."""
