@@ -12,7 +12,7 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.deployment.runtime.deployment import Deployment
-from camac_dra.environment.rewards.metrics import SHARED_METRICS
+from camac_dra.environment.score_metric import SHARED_METRICS
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import held_out_measures

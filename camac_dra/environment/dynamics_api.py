@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.rewards.metrics import SHARED_METRICS
-from camac_dra.environment.score_metric import EFFICIENCY, REWARD, ScoreMetric
+from camac_dra.environment.score_metric import EFFICIENCY, REWARD, SHARED_METRICS, ScoreMetric
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked, warn_once

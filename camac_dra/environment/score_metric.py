@@ -1,4 +1,4 @@
-"""The episode metric by which policies are ranked."""
+"""The names of the episode metrics, and the one by which policies are ranked."""
 
 from __future__ import annotations
 
@@ -11,6 +11,11 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.foreign import INFO
 
+SHARED_METRICS = (  # of an episode in any scenario: those of `compute_episode_metrics`, and ``earned``
+    *("reward", "earned", "efficiency", "success_rate", "jain", "utilisation", "conflict_rate", "waited"),
+    *("demanded", "served", "granted", "lost", "served_share", "lost_share", "waiting_share", "cost"),
+    *("objective_service", "objective_cost", "objective_fairness"),
+)
 METRIC_SCORE = (
     "metric_score"  # the deciding metric among an evaluation's metrics, signed so that more is better
 )

@@ -11,11 +11,6 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.state import EnvironmentState, StepOutcome
 
 SERVED = 0.9  # share of its demand in an episode that an agent must get to count as served
-SHARED_METRICS = (  # of an episode in any scenario: those of `compute_episode_metrics`, and ``earned``
-    *("reward", "earned", "efficiency", "success_rate", "jain", "utilisation", "conflict_rate", "waited"),
-    *("demanded", "served", "granted", "lost", "served_share", "lost_share", "waiting_share", "cost"),
-    *("objective_service", "objective_cost", "objective_fairness"),
-)
 CONFLICT_TOLERANCE = 1e-9
 # Partial services may add up to slightly less than the demand.
 _ROUNDING = 1e-9

@@ -6,8 +6,7 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from camac_dra.environment.rewards.metrics import SHARED_METRICS
-from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
+from camac_dra.environment.score_metric import GAP, SHARED_METRICS, TARDINESS, ScoreMetric
 
 OVERVIEW = "0_overview"  # sorts before all other groups
 TRAINING_REWARD = f"{OVERVIEW}/4_training_reward"
