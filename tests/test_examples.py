@@ -1,4 +1,4 @@
-"""Each example runs by the command in its docstring, and does what it says."""
+"""Each example runs by the command in its docstring, and gives the announced result."""
 
 from __future__ import annotations
 

@@ -229,6 +229,20 @@ def test_own_scenario(run, root):
     assert rows["earliest_due_date"]["tardiness"] == tardiness > 0
 
 
+def test_own_scenario_with_prices(run, root):
+    """With a machine for each order, last_minute pays the prices of the hours just before the due date."""
+    settings = (root / "tests" / "environment" / "workshop.yaml").read_text()
+    Path("my.yaml").write_text(settings.replace("machines: 2", "machines: 5"))
+    _, _, rows = run(
+        ["evaluate"], "--config my.yaml --policy last_minute --heuristics none --episodes 1 --seed 3"
+    )
+    episode = record_episodes(build_config("my.yaml").environment, 1, 3)
+    margins = 1.0 - np.ravel(episode.draws)
+    orders = zip(episode.world["left"][0].astype(int), episode.world["due"][0].astype(int), strict=True)
+    earned = sum(margins[due - hours : due].sum() for hours, due in orders)
+    assert rows["last_minute"]["efficiency"] == pytest.approx(earned)
+
+
 def test_own_trace_and_reward():
     """The fair shares are 4 and 8, so the grants (2, 2) and (3, 8) are worth 2 / 8 and 3 / 4."""
     code = {}

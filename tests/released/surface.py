@@ -47,7 +47,7 @@ def surface(run: Path | None = None) -> dict[str, Any]:
 
 
 def names() -> dict[str, Any]:
-    """Describe what packages list in ``__all__``, what the docs and examples import, and moved names."""
+    """Describe the names in each ``__all__``, the imports of the docs and examples, and moved names."""
     package = importlib.import_module("camac_dra")
     below = [module.name for module in pkgutil.walk_packages(package.__path__, "camac_dra.") if module.ispkg]
     public = {(name, one) for name in below for one in getattr(importlib.import_module(name), "__all__", ())}
