@@ -37,7 +37,7 @@ def test_leaves_ray_running():
 def run_pytest(root: Path, folder: Path, source: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Run ``source`` as a test file under copies of the suite's own conftest and settings."""
     (folder / "tests").mkdir()
-    for name in ("conftest.py", "real_kubernetes.py", "real_slurm.py"):
+    for name in ("conftest.py", "real_kubernetes.py", "real_slurm.py", "stack_cache.py"):
         shutil.copy(root / "tests" / name, folder / "tests")
     shutil.copy(root / "pyproject.toml", folder)
     (folder / "tests" / "test_fault.py").write_text(source)

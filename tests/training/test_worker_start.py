@@ -39,6 +39,7 @@ pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
     pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
 ]
+APPO = {"training__num_workers": 2, "training__trainer": "rllib", "training__algorithm": "APPO"}
 SIMULATOR = f"{unbuildable.__name__}.Simulator"
 
 
@@ -145,17 +146,19 @@ def test_a_learner_on_another_node_reports_its_failure(tmp_path, options) -> Non
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 @pytest.mark.parametrize(
-    "settings",
-    [
-        {"training__num_workers": 1},
-        {"training__num_workers": 2, "training__trainer": "rllib", "training__algorithm": "APPO"},
-    ],
+    ("settings", "restarts_all"), [({"training__num_workers": 1}, False), (APPO, False), (APPO, True)]
 )
-def test_a_failing_replacement_ends_the_run_with_a_checkpoint(tmp_path, options, settings) -> None:
+def test_a_failing_replacement_ends_the_run_with_a_checkpoint(
+    tmp_path, options, settings, restarts_all
+) -> None:
+    """If a lost worker's fragment is being learned from, RLlib fails, and all processes are replaced."""
+
     def lose_a_worker(row: Any) -> None:
         if experiment.algorithm.counters.iterations == 1:
-            trigger.touch()
+            Path(f"{trigger}.always").touch()
             ray.kill(experiment.algorithm.workers()[0], no_restart=False)
+            if restarts_all:
+                experiment.algorithm._give_up("a worker")
 
     trigger = Path(options["trigger"])
     trigger.unlink()

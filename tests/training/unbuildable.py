@@ -10,16 +10,19 @@ from tests.training.watched_simulators import Watched
 
 
 def read_fees(trigger, spared):
-    """Fail in the first process that finds the file ``trigger``, other than the process ``spared``."""
+    """Fail in the first process that finds the file ``trigger``, other than the process ``spared``.
+
+    While the file ``{trigger}.always`` exists, every other process fails.
+    """
     mark = Path(f"{trigger}.{os.getpid()}")
     if os.getpid() != spared:
         with suppress(FileNotFoundError):
             Path(trigger).rename(mark)
-    if mark.exists():
+    if mark.exists() or (os.getpid() != spared and Path(f"{trigger}.always").exists()):
         Path("fees.txt").read_text()
 
 
-FAILING_LINE = read_fees.__code__.co_firstlineno + 7
+FAILING_LINE = read_fees.__code__.co_firstlineno + 10
 MESSAGE = (
     r"failed to start on \S+ \([\d.]+\): FileNotFoundError: \[Errno 2\] [\w ]+: 'fees.txt' "
     rf"\([^()]*unbuildable\.py, line {FAILING_LINE}\)\. Check that this node"
