@@ -11,9 +11,11 @@ from __future__ import annotations
 
 import csv
 import json
+import pickle
 import shutil
 import sys
 import tempfile
+import warnings
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -106,6 +108,32 @@ def scheduled(path: Path) -> Any:
     """Return the figures of a job shop's policy on two held-out instances."""
     trained = measures(path)["trained"]
     return {name: plain(trained[name]) for name in ("efficiency", "granted", "makespan", "gap", "tardiness")}
+
+
+def dispatched(path: Path) -> Any:
+    """Return the metrics of an order book's trained and untrained agents on two held-out shops."""
+    names = ("tardiness", "on_time", "makespan")
+    return {policy: {name: plain(row[name]) for name in names} for policy, row in measures(path).items()}
+
+
+def planned(path: Path) -> Any:
+    """Return the lines that ``schedule`` writes for a table, with the shipped and with the stored agents."""
+    options = {"shipped": [], "stored": ["--checkpoint", str(path.parents[1] / "runs" / "order_book")]}
+    plans = {}
+    with tempfile.TemporaryDirectory() as folder:
+        for agents, checkpoint in options.items():
+            output = Path(folder, f"{agents}.csv")
+            given = ["schedule", str(path), "--effort", "0.1", "--output", str(output), *checkpoint]
+            assert run.main(given) == 0
+            plans[agents] = output.read_text(encoding="utf-8-sig").splitlines()
+    return plans
+
+
+def unpickled_plan(path: Path) -> Any:
+    """Return the sentences about a pickled `Plan`."""
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        plan = pickle.loads(path.read_bytes())
+    return [plan.lateness(), *plan.summary()]
 
 
 def played(path: Path) -> Any:
@@ -240,6 +268,9 @@ WAYS: dict[str, Callable[[Path], Any]] = {
         contents,
         evaluated,
         scheduled,
+        dispatched,
+        planned,
+        unpickled_plan,
         played,
         resumed,
         rewarded_on,
