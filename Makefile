@@ -54,7 +54,7 @@ $(libraries): requirements.txt setup.py camac_dra/__init__.py $(installed_torch)
 	@$(pip) --no-deps --no-build-isolation --editable .
 	@touch $@
 
-$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,planning holding models/forecasting environment/observations environment/scenarios/job_shop environment/scenarios/job_shop/order_book utils))
+$(installed): $(libraries) $(wildcard $(patsubst %,camac_dra/%/*.py,apps/planning apps/holding models/forecasting environment/observations environment/scenarios/job_shop environment/scenarios/job_shop/order_book utils))
 	@$(bin)/python -m camac_dra.precompile
 	@touch $@
 

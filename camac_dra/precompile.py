@@ -5,15 +5,10 @@ from __future__ import annotations
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-import numpy as np
-
 from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, LocalSearch
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.holding.jobs import job_records
-from camac_dra.holding.prices import HORIZON
-from camac_dra.holding.replay import Holder, replay
-from camac_dra.planning.precompile import precompile
+from camac_dra.utils.applications import load_entry_point
 from camac_dra.utils.config.config_loader import build_config
 
 
@@ -43,9 +38,8 @@ def main() -> None:
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
         forecasts = pool.submit(_compile_forecasts)
         order_book = pool.submit(_compile_order_book)
-        precompile()
-        job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
-        replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
+        load_entry_point("precompile_planning")()
+        load_entry_point("precompile_holding")()
         _compile_job_shop()
         forecasts.result()
         order_book.result()

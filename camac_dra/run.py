@@ -40,26 +40,23 @@ from camac_dra.cli import (
     doctor,
     evaluate,
     export,
-    init,
-    plan,
     resume,
     scenarios,
-    schedule,
     train,
     validate,
 )
-from camac_dra.cli.main_job import run_main_job
+from camac_dra.utils.applications import load_entry_point
 from camac_dra.utils.command_line import Command, make_parser, run_command, run_subcommand
 
-# Each command's options and handler are in its module in cli/.
+# Each command's options and handler are in its module in cli/, or in its application's cli/.
 COMMANDS: dict[str, Command] = {
     "train": train.COMMAND,
     "scenarios": scenarios.COMMAND,
-    "init": init.COMMAND,
-    "plan": plan.COMMAND,
+    "init": load_entry_point("init"),
+    "plan": load_entry_point("plan"),
     "resume": resume.COMMAND,
     "evaluate": evaluate.COMMAND,
-    "schedule": schedule.COMMAND,
+    "schedule": load_entry_point("schedule"),
     "deploy": deploy.COMMAND,
     "export": export.COMMAND,
     "clean": clean.COMMAND,
@@ -95,7 +92,7 @@ def command() -> int:
     if sys.argv[1:2] == ["schedule"]:  # scanning the libraries' objects would take a third of its time
         gc.disable()
         atexit.register(gc.freeze)
-    return main(sys.argv[1:]) if sys.argv[1:] else run_command(run_main_job)
+    return main(sys.argv[1:]) if sys.argv[1:] else run_command(load_entry_point("carbon_job"))
 
 
 if __name__ == "__main__":

@@ -135,7 +135,7 @@ data:
             if not query["continue"]:
                 break
     sys.exit(0 if all(succeeded) else 1)
-  # A copy of camac_dra/deployment/plants/kubernetes/suspension.py.
+  # A copy of camac_dra/apps/holding/schedulers/suspension.py.
   suspension.py: |
     """Decides which suspended Jobs may be resumed, by when, and with which patch.
 

@@ -20,9 +20,9 @@ PAGES = {
     "training": ("training",),
     "rllib": ("rllib",),
     "coordination": ("coordination", "coordination.agreement"),
-    "plants": ("deployment.plants", "deployment.plants.kubernetes", "deployment.running_shop"),
-    "planning": ("planning", "tables"),
-    "scheduling": ("scheduling",),
+    "plants": ("deployment.plants", "deployment.plants.kubernetes", "apps.shop.running_shop"),
+    "planning": ("apps.planning", "tables"),
+    "scheduling": ("apps.shop.scheduling",),
     "utils": ("utils", "utils.schema"),
 }
 """The packages on each page. A page documents every name in their ``__all__``."""

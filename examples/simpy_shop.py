@@ -24,7 +24,7 @@ from dataclasses import dataclass
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
-from camac_dra.deployment.running_shop import ShopRequest, deploy_shop
+from camac_dra.apps.shop.running_shop import ShopRequest, deploy_shop
 
 try:
     import simpy

@@ -9,21 +9,23 @@ from pathlib import Path
 import pytest
 
 LAYERS = (
+    "apps",
     "run",
+    "precompile",
     "cli",
     "deployment",
     "rllib",
     "training",
     "coordination",
     "models",
-    "planning",
     "environment",
     "tables",
     "utils",
     "migrations",
 )
 CORE = ("models.acting", "models.factory", "deployment.runtime")
-APPLICATIONS = ("models.forecasting", "models.networks.slack")
+APPLICATIONS = ("apps.shop", "apps.carbon", "apps.holding", "apps.planning")
+WAYS_OF_BIDDING = ("models.forecasting", "models.networks.slack")
 JOB_SHOP = "environment.scenarios.job_shop"
 MANUFACTURING = "environment.scenarios.manufacturing"
 
@@ -46,7 +48,7 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
     package.mkdir()
     (package / "__init__.py").touch()
     parents = ("models.networks", "environment.scenarios")
-    for module in (*LAYERS, *parents, *CORE, *APPLICATIONS, JOB_SHOP, MANUFACTURING):
+    for module in (*LAYERS, *parents, *APPLICATIONS, *CORE, *WAYS_OF_BIDDING, JOB_SHOP, MANUFACTURING):
         path = package.joinpath(*module.split("."))
         path.mkdir()
         (path / "__init__.py").write_text(imports.get(module, ""))
@@ -56,7 +58,7 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
 def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
-    assert "4 kept, 0 broken" in result.stdout
+    assert "5 kept, 0 broken" in result.stdout
     assert "No matches for ignored import" not in result.stdout
 
 
@@ -77,6 +79,26 @@ def test_linter_detects_imports_from_higher_layers(root: Path, tmp_path: Path) -
 
 
 @pytest.mark.slow
+def test_linter_detects_imports_against_the_order_of_the_applications(root: Path, tmp_path: Path) -> None:
+    forbidden = {
+        "apps.shop": ["apps.carbon"],
+        "apps.carbon": ["apps.shop"],
+        "apps.holding": ["apps.shop", "apps.carbon"],
+        "apps.planning": ["apps.shop", "apps.carbon", "apps.holding"],
+    }
+    sources = {
+        importer: "".join(f"import camac_dra.{name}\n" for name in names)
+        for importer, names in forbidden.items()
+    }
+    make_package(tmp_path, sources)
+    result = lint_imports(root / "pyproject.toml", tmp_path)
+    assert result.returncode == 1
+    for importer, names in forbidden.items():
+        for name in names:
+            assert f"camac_dra.{importer} is not allowed to import camac_dra.{name}" in result.stdout
+
+
+@pytest.mark.slow
 def test_linter_detects_modules_outside_the_layers(root: Path, tmp_path: Path) -> None:
     make_package(tmp_path, {})
     (tmp_path / "camac_dra" / "helpers.py").touch()
@@ -87,7 +109,7 @@ def test_linter_detects_modules_outside_the_layers(root: Path, tmp_path: Path) -
 
 @pytest.mark.slow
 def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: Path) -> None:
-    folders = "deployment training coordination models planning environment tables utils".split()
+    folders = "deployment training coordination models apps environment tables utils".split()
     hint = "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from . import a"
     make_package(tmp_path, {})
     for folder in folders:
@@ -103,13 +125,13 @@ def test_linter_detects_import_cycles_even_in_type_hints(root: Path, tmp_path: P
 @pytest.mark.slow
 def test_linter_detects_imports_of_a_way_of_bidding_in_the_core(root: Path, tmp_path: Path) -> None:
     make_package(
-        tmp_path, dict.fromkeys(CORE, "".join(f"import camac_dra.{name}\n" for name in APPLICATIONS))
+        tmp_path, dict.fromkeys(CORE, "".join(f"import camac_dra.{name}\n" for name in WAYS_OF_BIDDING))
     )
     result = lint_imports(root / "pyproject.toml", tmp_path)
     assert result.returncode == 1
     for module in CORE:
-        for application in APPLICATIONS:
-            assert f"camac_dra.{module} -> camac_dra.{application}" in " ".join(result.stdout.split())
+        for way in WAYS_OF_BIDDING:
+            assert f"camac_dra.{module} -> camac_dra.{way}" in " ".join(result.stdout.split())
 
 
 @pytest.mark.slow

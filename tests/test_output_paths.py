@@ -13,7 +13,7 @@ from unittest import mock
 
 import pytest
 
-from camac_dra.deployment.holding.deploy import HoldingRequest
+from camac_dra.apps.holding.deployment.deploy import HoldingRequest
 from camac_dra.run import COMMANDS, main
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.training.persistence import output_folders

@@ -15,12 +15,12 @@ from unittest.mock import patch
 import pytest
 
 from camac_dra import run
-from camac_dra.deployment import plants
+from camac_dra.apps.holding import schedulers
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.utils.config.config_file import SHIPPED
 from camac_dra.utils.config.config_loader import build_config
-from tests.deployment.holding.fakes import FakeScheduler
+from tests.apps.holding.fakes import FakeScheduler
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = (
@@ -154,7 +154,7 @@ def test_documented_commands_have_valid_arguments(
 def folder_with_fake_slurm(tmp_path: Path) -> Iterator[None]:
     """Avoid ``monkeypatch``, which would turn off the cache of baselines."""
     with (
-        patch.object(plants, "SCHEDULERS", {"slurm": lambda target, shadow: FakeScheduler()}),
+        patch.object(schedulers, "SCHEDULERS", {"slurm": lambda target, shadow: FakeScheduler()}),
         chdir(tmp_path),
     ):
         yield

@@ -10,9 +10,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli import deploy_jobs, shop_request
 from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
-from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
+from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, SCHEDULER, TRUST
 from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, print_location, training_entry
 from camac_dra.cli.session import (
@@ -21,6 +20,7 @@ from camac_dra.cli.session import (
     resolve_checkpoint_and_config,
     uses_stored_config,
 )
+from camac_dra.utils.applications import load_entry_point
 from camac_dra.utils.command_line import (
     EXIT_SIGNAL_BASE,
     SETTINGS_HELP,
@@ -124,8 +124,8 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     given = _given_options(args)
     if is_scheduler(args.plant):
-        return deploy_jobs.deploy_jobs(args, [*given, *(f"--{name}" for name in overrides)])
-    if refused := [name for name in given if name in deploy_jobs.OPTIONS]:
+        return load_entry_point("deploy_jobs")(args, [*given, *(f"--{name}" for name in overrides)])
+    if refused := [name for name in given if name in SCHEDULER]:
         raise ConfigurationError(f"{refused[0]}: applies only to --plant slurm: or kubernetes-jobs:CONTEXT")
     return _deploy_agents(args, overrides, given)
 
@@ -142,12 +142,12 @@ def _given_options(args: argparse.Namespace) -> list[str]:
 
 def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: list[str]) -> int:
     display = prepare_session(quiet=args.quiet)
-    from camac_dra.deployment.running_shop import deploy_shop
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.models.run_status import TrainingStatus, training_status
 
     config, request = _build_request(args, overrides)
+    shop_request = load_entry_point("shop_request")
     shop = None
     if shop_request.is_running_shop(config, args.plant):
         shop = shop_request.build_request(
@@ -166,6 +166,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         if shop is None:
             deployed = deploy(config, request, display.say)
         else:
+            deploy_shop = load_entry_point("deploy_shop")
             deployed = deploy_shop(args.plant, replace(shop, log_dir=log), config=config, say=display.say)
         print(deployed.text())
         if deployed.schedule is not None:
@@ -340,7 +341,7 @@ COMMAND = Command(
         **DATA,
         **SCHEDULE,
         **OPTIONS,
-        **deploy_jobs.OPTIONS,
+        **SCHEDULER,
         **JSON_OUTPUT,
         **CLUSTER,
         **TRUST,

@@ -217,3 +217,20 @@ WAIT_COST_OPTION = {
         type=float,
     )
 }
+
+SCHEDULER = {
+    **WAIT_COST_OPTION,
+    "--unit": option(
+        "cpu|gpu",
+        "Weigh a batch scheduler's jobs by this resource, as in the command that 'plan' prints. The default "
+        "is the log folder's unit, or else gpu on a cluster that uses GPUs.",
+    ),
+    **{name: PRICES[name] for name in ("--price_column", "--price_time", "--price_stamps", "--price_node")},
+    "--price_timezone": option(
+        "ZONE",
+        "Read the price table's local times in this zone, such as Europe/Berlin. The default is the zone in "
+        "the time column's heading, or else UTC.",
+    ),
+    "--price_forecast": option("COLUMN", "Read future prices from this column of the price table."),
+}
+"""The options of ``deploy`` that apply only to a batch scheduler."""

@@ -1,1 +1,1 @@
-"""Holding of whole jobs until prices are low: the policy, and its replay on a job log."""
+"""Keeps the command ``python -m camac_dra.holding.precompile``. See `camac_dra.apps.holding`."""

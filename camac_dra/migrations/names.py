@@ -30,6 +30,9 @@ MOVED = {  # {old module: {new module: names}}
     "camac_dra.coordination.runtime.telemetry": {
         "camac_dra.deployment.runtime.telemetry": "Summary format_summary"
     },
+    "camac_dra.deployment.running_shop": {
+        "camac_dra.apps.shop.running_shop": "Auction Dispatcher Operation ShopRequest deploy_shop read_state"
+    },
     "camac_dra.environment.constraints": {"camac_dra.environment.allocation.constraints": "Constraints"},
     "camac_dra.environment.dynamics.base": {
         "camac_dra.environment.dynamics": "Dynamics Offer Outcome Plan World dynamics_class make_dynamics "
@@ -42,9 +45,17 @@ MOVED = {  # {old module: {new module: names}}
         "camac_dra.environment.adapters.pettingzoo": "ParallelEnvironment parallel_env"
     },
     "camac_dra.environment.faces.rllib": {"camac_dra.environment.adapters.rllib": "RLlibEnvironment"},
+    # Users subclass this scenario, and configurations may name its path.
+    "camac_dra.environment.scenarios.gpu_carbon": {
+        "camac_dra.apps.carbon.gpu_carbon": "GpuCarbon GpuCarbonSettings"
+    },
     "camac_dra.environment.scenarios.manufacturing": {
         "camac_dra.environment.scenarios.dispatching": "DispatchingRule"
     },
+    "camac_dra.planning": {"camac_dra.apps.planning": "make_plan"},
+    "camac_dra.scheduling": {"camac_dra.apps.shop.scheduling": "Plan schedule_orders"},
+    # Pickled plans store this path.
+    "camac_dra.scheduling.plan": {"camac_dra.apps.shop.scheduling": "Plan"},
     "camac_dra.training.deploy": {"camac_dra.deployment.runtime.deploy": "Deployed Request deploy"},
     "camac_dra.training.evaluation": {"camac_dra.training.evaluation.comparison": "compare"},
     "camac_dra.training.ray_session": {
@@ -74,6 +85,11 @@ MOVED = {  # {old module: {new module: names}}
 }
 
 
+def moved_names(module: str) -> list[str]:
+    """Return the names that moved out of ``module``, as the ``__all__`` of its stub."""
+    return [name for names in MOVED[module].values() for name in names.split()]
+
+
 def moved_from(module: str) -> Callable[[str], Any]:
     """Return a module-level ``__getattr__`` that lets old code import names that moved out of ``module``.
 
@@ -100,7 +116,7 @@ def keep_importable(module: str) -> None:
     `MOVED` lists the names that the stub provides.
     """
     old = ModuleType(module)
-    old.__getattr__ = moved_from(module)  # type: ignore[method-assign]
+    vars(old).update(__all__=moved_names(module), __getattr__=moved_from(module))
     sys.modules[module] = old
     package, _, name = module.rpartition(".")
     setattr(sys.modules[package], name, old)

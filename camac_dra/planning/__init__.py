@@ -1,5 +1,6 @@
-"""Capacity planning from a demand table: required capacity, waiting times and savings from pooling."""
+"""The old path of `camac_dra.apps.planning`."""
 
-from camac_dra.planning.report import make_plan
+from camac_dra.migrations.names import moved_from, moved_names
 
-__all__ = ["make_plan"]
+__all__ = list(moved_names(__name__))
+__getattr__ = moved_from(__name__)

@@ -3,7 +3,6 @@
 The package's layers are listed below, highest first. A layer imports only from itself and from lower layers,
 so there are no import cycles.
 
-- ``configuration``: the YAML file and the traces that ``init`` writes.
 - ``event_times``: the time columns of a trace of events, such as charging sessions.
 - ``prices/``: price tables, aligned with the steps of the demand.
 - ``reading``: the pipeline from a file to a `Demand`.

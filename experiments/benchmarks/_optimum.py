@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import numpy as np
 
+from camac_dra.apps.planning.queues import Work
 from camac_dra.environment.allocation.deadlines import max_waiting
-from camac_dra.planning.queues import Work
 
 
 def optimal_value(work: Work, capacity: float) -> float:

@@ -11,7 +11,7 @@ import numpy as np
 import pandas as pd
 from filelock import FileLock
 
-from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
+from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config

@@ -17,11 +17,11 @@ from _job_logs import GENERATED, LOGS, WEEKS, Log
 from scipy import stats
 
 import camac_dra.environment
-from camac_dra.holding.effect import Effect
-from camac_dra.holding.jobs import Snapshot, job_records
-from camac_dra.holding.policy import WAIT_COSTS
-from camac_dra.holding.prices import HourlyPrices
-from camac_dra.holding.replay import Holder, replay
+from camac_dra.apps.holding.effect import Effect
+from camac_dra.apps.holding.jobs import Snapshot, job_records
+from camac_dra.apps.holding.policy import WAIT_COSTS
+from camac_dra.apps.holding.prices import HourlyPrices
+from camac_dra.apps.holding.replay import Holder, replay
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.tariffs import WEEK
 

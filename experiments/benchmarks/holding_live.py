@@ -15,12 +15,12 @@ from pathlib import Path
 
 import numpy as np
 
-from camac_dra.deployment.holding.agents import Agents
-from camac_dra.deployment.holding.controller import Controller
-from camac_dra.deployment.holding.history import History
-from camac_dra.deployment.plants.scheduler import Job, JobState, Listing
-from camac_dra.holding.policy import WAIT_COST
-from camac_dra.holding.prices import HISTORY, HourlyPrices
+from camac_dra.apps.holding.deployment.agents import Agents
+from camac_dra.apps.holding.deployment.controller import Controller
+from camac_dra.apps.holding.deployment.history import History
+from camac_dra.apps.holding.policy import WAIT_COST
+from camac_dra.apps.holding.prices import HISTORY, HourlyPrices
+from camac_dra.apps.holding.schedulers.scheduler import Job, JobState, Listing
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.command_line import run_command

@@ -32,12 +32,12 @@ import pandas as pd
 from _commands import measure_command
 from _optimum import optimal_value
 
-from camac_dra.planning.capacity import required_capacity
-from camac_dra.planning.inputs import EXAMPLES, Source, read_case, resolve_example
-from camac_dra.planning.learning import TRAINING_FRACTION
-from camac_dra.planning.queues import Work, simulate_queues
-from camac_dra.planning.rules import POOL, SHARING_RULES
-from camac_dra.planning.simulators import PausableWork, round_up_capacity
+from camac_dra.apps.planning.capacity import required_capacity
+from camac_dra.apps.planning.inputs import EXAMPLES, Source, read_case, resolve_example
+from camac_dra.apps.planning.learning import TRAINING_FRACTION
+from camac_dra.apps.planning.queues import Work, simulate_queues
+from camac_dra.apps.planning.rules import POOL, SHARING_RULES
+from camac_dra.apps.planning.simulators import PausableWork, round_up_capacity
 from camac_dra.utils.command_line import run_command
 
 CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # multiples of the mean demand

@@ -19,7 +19,7 @@ from typing import Any
 
 import pandas as pd
 
-from camac_dra.deployment.running_shop import ShopRequest, deploy_shop
+from camac_dra.apps.shop.running_shop import ShopRequest, deploy_shop
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate

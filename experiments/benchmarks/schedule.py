@@ -25,6 +25,11 @@ from _order_tables import table_of, write_stream
 from _resumable import Result, Resumable, argument_parser, main, target
 from _schedule_checker import checked_plan
 
+from camac_dra.apps.shop.scheduling import Plan
+from camac_dra.apps.shop.scheduling.checkpoint import agents_of, load_agents
+from camac_dra.apps.shop.scheduling.passes import Agents, agent_passes, rule_pass, rules_for
+from camac_dra.apps.shop.scheduling.planner import DEFAULT_CHECKPOINT, make_plan
+from camac_dra.apps.shop.scheduling.search import cost, improved, retimed
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert
 from camac_dra.environment.scenarios.job_shop.order_book.history import (
     TEST_SHARE,
@@ -35,11 +40,6 @@ from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
 from camac_dra.environment.scenarios.job_shop.order_book.tuning import TrainingShops, tune_rule
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.scheduling import Plan
-from camac_dra.scheduling.checkpoint import agents_of, load_agents
-from camac_dra.scheduling.passes import Agents, agent_passes, rule_pass, rules_for
-from camac_dra.scheduling.planner import DEFAULT_CHECKPOINT, make_plan
-from camac_dra.scheduling.search import cost, improved, retimed
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.orders import read_order_frame, read_orders
 from camac_dra.training.starting_weights import with_starting_weights

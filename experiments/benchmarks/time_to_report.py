@@ -65,8 +65,10 @@ def run_command(source: Path, *arguments: str, uncompiled: bool = False) -> Run:
 def precompile(source: Path) -> None:
     """Compile the package in ``source``, as its installation would."""
     subprocess.run([sys.executable, "-m", "compileall", "-q", "camac_dra"], cwd=source, check=True)
-    for script in source.glob("camac_dra/*/precompile.py"):
-        module = f"camac_dra.{script.parent.name}.precompile"
+    # Older commits have one script per package.
+    scripts = [*source.glob("camac_dra/precompile.py")] or source.glob("camac_dra/*/precompile.py")
+    for script in scripts:
+        module = ".".join(script.relative_to(source).with_suffix("").parts)
         subprocess.run([sys.executable, "-m", module], cwd=source, check=True)
 
 

@@ -26,9 +26,9 @@ import numpy as np
 import pandas as pd
 from _commands import measure_command
 
-from camac_dra.planning.capacity import Need
-from camac_dra.planning.inputs import Source, read_case
-from camac_dra.planning.simulators import PausableWork, Simulator, WholeJobs
+from camac_dra.apps.planning.capacity import Need
+from camac_dra.apps.planning.inputs import Source, read_case
+from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs
 from camac_dra.tables import read_demand
 from camac_dra.utils.command_line import run_command
 

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from camac_dra.apps.planning.queues import Work, simulate_queues
+from camac_dra.apps.planning.rules import SHARING_RULES
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import heuristics_of
-from camac_dra.planning.queues import Work, simulate_queues
-from camac_dra.planning.rules import SHARING_RULES
 from camac_dra.utils.errors import ConfigurationError
-from tests.planning.test_queues import work_of
+from tests.apps.planning.test_queues import work_of
 
 RULES = ["fixed_quotas", "quotas_lent", "first_come", "least_slack", "worth_first"]
 CALM = {"contention": 0.0, "holding_cost": 0.0}

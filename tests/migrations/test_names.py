@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import pickle
+import runpy
 import subprocess
 import sys
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from camac_dra.apps.planning import make_plan
 from camac_dra.environment import VectorEnvironment
-from camac_dra.planning import make_plan
 from camac_dra.utils import ConfigLoader
 
 
@@ -60,3 +62,37 @@ def test_configuration_pickled_under_the_old_module_path_loads(root: Path) -> No
     program = "import pickle, sys; print(pickle.load(sys.stdin.buffer)['environment']['num_agents'])"
     output = subprocess.check_output([sys.executable, "-c", program], input=old, cwd=root, timeout=120)
     assert int(output) == config["environment"]["num_agents"]
+
+
+@pytest.mark.slow
+def test_old_imports_of_the_applications_give_the_moved_objects(root: Path) -> None:
+    program = """
+from camac_dra.deployment.running_shop import *
+from camac_dra.environment.scenarios.gpu_carbon import GpuCarbon
+from camac_dra.planning import make_plan
+from camac_dra.scheduling import *
+print(*(moved.__module__ for moved in (Dispatcher, GpuCarbon, make_plan, schedule_orders)))
+"""
+    result = subprocess.run(
+        [sys.executable, "-c", program], cwd=root, capture_output=True, text=True, timeout=120
+    )
+    assert result.stdout.split() == [
+        "camac_dra.apps.shop.running_shop.dispatcher",
+        "camac_dra.apps.carbon.gpu_carbon",
+        "camac_dra.apps.planning.report",
+        "camac_dra.apps.shop.scheduling.planner",
+    ], result.stderr
+    assert "camac_dra.planning.make_plan is camac_dra.apps.planning.make_plan now" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "function"),
+    [
+        ("camac_dra.planning.precompile", "camac_dra.apps.planning.precompile.precompile"),
+        ("camac_dra.holding.precompile", "camac_dra.precompile.main"),
+    ],
+)
+def test_old_precompile_commands_still_compile(command: str, function: str) -> None:
+    with mock.patch(function) as compilation:
+        runpy.run_module(command, run_name="__main__")
+    compilation.assert_called_once_with()

@@ -11,10 +11,10 @@ from typing import Any
 from unittest import mock
 
 from camac_dra import run
-from camac_dra.deployment import plants
-from camac_dra.deployment.holding import deploy
-from camac_dra.deployment.plants.scheduler import JobState, Listing
-from tests.deployment.holding.fakes import HOUR, START, FakeScheduler, decide_here, held_job
+from camac_dra.apps.holding import schedulers
+from camac_dra.apps.holding.deployment import deploy
+from camac_dra.apps.holding.schedulers.scheduler import JobState, Listing
+from tests.apps.holding.fakes import HOUR, START, FakeScheduler, decide_here, held_job
 
 POLLS = 10  # a day, one each hour from midnight
 
@@ -45,7 +45,7 @@ def deploy_for_a_day(log: Path, day: int) -> dict[str, Any]:
     agents = mock.Mock(return_value=mock.Mock(decide=decide_here))
     with (
         tempfile.TemporaryDirectory() as folder,
-        mock.patch.object(plants, "SCHEDULERS", {"slurm": lambda target, shadow: cluster}),
+        mock.patch.object(schedulers, "SCHEDULERS", {"slurm": lambda target, shadow: cluster}),
         mock.patch.multiple(deploy, time=clock, Agents=agents, ray_session=lambda *_: nullcontext()),
     ):
         prices, report = Path(folder, "prices.csv"), Path(folder, "report.json")

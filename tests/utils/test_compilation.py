@@ -89,7 +89,7 @@ def test_a_process_with_old_source_does_not_cache_its_code_for_the_new(load):
 
 @pytest.mark.slow
 def test_importing_compiled_functions_does_not_load_numba():
-    code = "import sys, camac_dra.planning.queue_loop; assert 'numba' not in sys.modules"
+    code = "import sys, camac_dra.apps.planning.queue_loop; assert 'numba' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 

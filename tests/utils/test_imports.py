@@ -29,6 +29,7 @@ REASONS = {
     "deployment/plants/guard_process.py": "a function of this package, which the parent process names",
     **dict.fromkeys(
         [
+            "apps/planning/__init__.py",
             "coordination/__init__.py",
             "deployment/runtime/deployment.py",
             "environment/__init__.py",
@@ -39,6 +40,7 @@ REASONS = {
             "training/algorithms/learner.py",
             "training/online_learning.py",
             "training/studies/benchmark.py",
+            "utils/applications.py",
         ],
         "the name comes from a table in this package",
     ),

@@ -13,9 +13,6 @@ from camac_dra.coordination.plant import MeasuredPlant
 from camac_dra.deployment.plants import cgroups
 from camac_dra.deployment.plants.cgroups import CgroupPlant
 from camac_dra.deployment.plants.kubernetes import KubernetesPlant, limits
-from camac_dra.deployment.plants.kubernetes.jobs import KubernetesScheduler
-from camac_dra.deployment.plants.scheduler import Scheduler
-from camac_dra.deployment.plants.slurm import SlurmScheduler
 from camac_dra.deployment.plants.web import WebPlant
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -31,20 +28,13 @@ PLANTS: Mapping[str, Callable[[str, EnvironmentConfig, float], MeasuredPlant]] =
 """Plant factories by ``--plant`` prefix. Each takes the text after the colon, the ``environment`` section,
 and the interval in seconds."""
 
-SCHEDULERS: Mapping[str, Callable[..., Scheduler]] = MappingProxyType(
-    {"slurm": SlurmScheduler, "kubernetes-jobs": KubernetesScheduler}
-)
+SCHEDULER_PREFIXES = ("slurm", "kubernetes-jobs")
+"""The ``--plant`` prefixes of batch schedulers, whose adapters are in ``apps/holding/schedulers/``."""
 
 
 def is_scheduler(plant: str | None) -> bool:
     """Return whether a value of ``--plant`` names a batch scheduler."""
-    return plant is not None and plant.partition(":")[0] in SCHEDULERS
-
-
-def open_scheduler(plant: str, *, shadow: bool = False) -> Scheduler:
-    """Connect to a batch scheduler; raise `ConfigurationError` if it is unreachable or a right is missing."""
-    kind, _, target = plant.partition(":")
-    return SCHEDULERS[kind](target, shadow=shadow)
+    return plant is not None and plant.partition(":")[0] in SCHEDULER_PREFIXES
 
 
 def clean(plant: str) -> list[str]:

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 from camac_dra.coordination.plant import MeasuredPlant, Plant, SimulatedPlant
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.deployment.plants import PLANTS, SCHEDULERS, KubernetesPlant
+from camac_dra.deployment.plants import PLANTS, SCHEDULER_PREFIXES, KubernetesPlant
 from camac_dra.deployment.plants.price_file import PriceFile
 from camac_dra.deployment.runtime.plant_thread import CLOSE_TIMEOUT, PlantThread
 from camac_dra.utils.config.config_loader import import_callable
@@ -152,7 +152,7 @@ def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: flo
     """Open a built-in plant. ``path`` has the form ``KIND:ADDRESS``, where KIND is a key of `PLANTS`."""
     kind, _, address = path.partition(":")
     if kind not in PLANTS:
-        prefixes = ", ".join(f"{name}:..." for name in (*PLANTS, *SCHEDULERS))
+        prefixes = ", ".join(f"{name}:..." for name in (*PLANTS, *SCHEDULER_PREFIXES))
         raise ConfigurationError(
             f"--plant: must be an address ({prefixes}) or the dotted path of a Python function that creates "
             f"a plant, got {path!r}"

@@ -259,7 +259,7 @@ def _check_simulated_shop(config: Config, request: Request) -> None:
     if ":" in (request.plant or ""):
         raise CapabilityError(
             "plant: a running shop takes starts, and not grants. Dispatch it with "
-            "camac_dra.deployment.running_shop.deploy_shop"
+            "camac_dra.apps.shop.running_shop.deploy_shop"
         )
     if request.options.shadow:
         raise CapabilityError(

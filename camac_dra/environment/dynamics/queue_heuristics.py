@@ -156,7 +156,7 @@ def _serve_in_order(pools: Pools, demand_by_rank: np.ndarray, units: np.ndarray)
     return pools.served(demand_up_to, ranks - 1, np.broadcast_to(units, (num_envs, units.shape[1])))[0]
 
 
-# The queue disciplines. `planning.rules` builds its sharing rules from this table, in this order.
+# The queue disciplines. `apps.planning.rules` builds its sharing rules from this table, in this order.
 PATIENCE_HEURISTICS: tuple[type[LeastSlack], ...] = (
     FixedQuotas,
     QuotasLent,

@@ -52,7 +52,7 @@ KINDS = {
     ),
     "edge": ScenarioSpec("camac_dra.environment.scenarios.edge.Edge"),
     "iot": ScenarioSpec("camac_dra.environment.scenarios.iot.Iot"),
-    "gpu_carbon": ScenarioSpec("camac_dra.environment.scenarios.gpu_carbon.GpuCarbon", _RECORDED),
+    "gpu_carbon": ScenarioSpec("camac_dra.apps.carbon.gpu_carbon.GpuCarbon", _RECORDED),
 }
 _KIND_OF_PATH = {spec.path: kind for kind, spec in KINDS.items()}
 

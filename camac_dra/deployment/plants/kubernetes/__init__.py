@@ -4,8 +4,6 @@ A "managed" quota is one that `deploy` writes. All other quotas are "external".
 
 Each module in this list may import only the modules listed after it: plant, excess, eviction, checks,
 limits, whole_pods, snapshot, nodes, blind_spots, workloads, quota_history, quotas, api, credentials.
-
-`jobs` is a separate plant, which resumes suspended Jobs by the rule in `suspension` and sets no quotas.
 """
 
 from camac_dra.deployment.plants.kubernetes.plant import KubernetesPlant

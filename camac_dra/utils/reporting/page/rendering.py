@@ -19,12 +19,12 @@ _TICK_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as mult
 
 
 @cache
-def template_environment() -> Environment:
-    """Return the environment for the templates in this folder, which escapes all text."""
-    from jinja2 import Environment, PackageLoader, StrictUndefined
+def template_environment(*packages: str) -> Environment:
+    """Return the environment for the templates here and in ``packages``, which escapes all text."""
+    from jinja2 import ChoiceLoader, Environment, PackageLoader, StrictUndefined
 
     pages = Environment(
-        loader=PackageLoader("camac_dra.utils.reporting", "page"),
+        loader=ChoiceLoader([PackageLoader(package, ".") for package in (__package__, *packages)]),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,

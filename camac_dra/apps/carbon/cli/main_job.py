@@ -1,0 +1,90 @@
+"""The command without arguments: ``--config gpu_carbon --deploy``, with a short screen and a long report."""
+
+from __future__ import annotations
+
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from camac_dra.cli.deploy import runtime_options
+from camac_dra.cli.output import curves_command, format_command
+from camac_dra.cli.session import prepare_session
+from camac_dra.cli.train import show_results, train_and_evaluate
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.page import PageSection
+
+if TYPE_CHECKING:
+    from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
+    from camac_dra.training.evaluation.result import ComparisonResult
+    from camac_dra.training.experiment import Experiment
+    from camac_dra.utils.reporting.progress import Display
+
+EXAMPLE = "gpu_teams"  # the job's demand, by its example name in `plan`
+MAIN_JOB = "gpu_carbon"  # the job's configuration
+
+
+def run_main_job() -> int:
+    """Train agents, deploy them on Ray and compare them with baselines; return the exit code.
+
+    The screen shows the progress, the table, the verdict and the next step. The report has the rest.
+    """
+    config = build_config(MAIN_JOB)
+    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
+
+    names = select_heuristics(config)
+    with baselines_in_background(config, names) as background:
+        display = prepare_session(quiet=False)
+        display.shows_remarks = False
+        from camac_dra.deployment.runtime.deploy import Request
+        from camac_dra.training.experiment import Experiment, SessionOptions
+
+        with Experiment.start(config, SessionOptions(display)) as experiment:
+            request = Request(None, options=runtime_options(agents_per_actor=None))
+            show = partial(_show_result, display=display)
+            return train_and_evaluate(experiment, display, background, request, show=show)
+
+
+def _show_result(
+    experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None, display: Display
+) -> None:
+    from camac_dra.training.evaluation.allocation.priced_result import PricedComparison
+    from camac_dra.utils.reporting.progress import show
+
+    assert deployed is not None
+    display.say("")
+    if not isinstance(comparison, PricedComparison):  # the baselines ran out of time
+        show_results(experiment, comparison, deployed)
+        return
+    show(comparison.table(brief=True))
+    print("\nThis simulates work that can pause. The report lists the assumptions.\n", flush=True)
+    display.say("Completing the report")
+    report = _write_report(experiment, comparison, deployed)
+    print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
+
+
+def _next_step() -> str:
+    options = ("--patience", "12h", "--price", "carbon.csv", "--output", "my.yaml")
+    return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
+
+
+def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
+    """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
+    from camac_dra.apps.carbon.day_ahead import day_ahead_saving, describe_day_ahead
+    from camac_dra.models.policy_loading import load_policy
+
+    policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
+    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
+    day_ahead = PageSection("The saving with day-ahead carbon data", [describe_day_ahead(saving)])
+    return experiment.write_report(policy, comparison, [day_ahead, deployed.section(), _capacity_plan()])
+
+
+def _capacity_plan() -> PageSection:
+    """Plan the capacity for the same teams, and write the plan's own report."""
+    from camac_dra.apps.planning.report import CapacityPlan
+
+    plan = CapacityPlan.of_options({"file": EXAMPLE})
+    path = plan.write(None, None, format_command("plan", EXAMPLE))
+    return PageSection(
+        "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]
+    )

@@ -1,0 +1,1 @@
+"""The parts of ``plan``, ``deploy`` and ``clean`` that concern held jobs."""

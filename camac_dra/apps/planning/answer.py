@@ -1,0 +1,322 @@
+"""The planning result for one resource: required capacity, waiting times and savings from pooling."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Mapping
+from dataclasses import dataclass, replace
+from functools import cached_property
+
+import numpy as np
+
+from camac_dra.apps.planning.capacity import Need
+from camac_dra.apps.planning.inputs import YEAR, Case
+from camac_dra.apps.planning.learning import TRAINING_FRACTION
+from camac_dra.apps.planning.progress import StageProgress
+from camac_dra.apps.planning.queues import TINY, QueueOutcome, Work, simulate_queues
+from camac_dra.apps.planning.rules import SHARING_RULES
+from camac_dra.apps.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
+from camac_dra.migrations.names import keep_old_names
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.inference.units import Measure
+from camac_dra.utils.errors import ConfigurationError
+
+_HOURS_A_YEAR = 8_760
+_DEFAULT_GROWTH = 10.0  # default demand growth, in per cent
+_REDUCED_FRACTION = 0.99  # fraction of the required capacity
+_COST_GRID_POINTS = 100  # capacities evaluated in the search for the cheapest
+# Deadlines, in seconds, to simulate if the user did not pass --patience.
+_TYPICAL_DEADLINES = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
+
+
+@dataclass(frozen=True)
+class Question:
+    """The service level, costs and growth rate that a plan is computed for."""
+
+    in_time: float = 99.0  # per cent of the work
+    cost: float | None = None  # per unit-hour of a reusable resource, or per unit of a consumable one
+    growth: float | None = None  # per cent a year
+    late_cost: float | None = None  # of late work, in the same unit
+
+    def __post_init__(self) -> None:
+        """Validate the ranges of the fields."""
+        for is_valid, message in (
+            (
+                1.0 < self.in_time <= 100.0,
+                f"--in_time: must be a percentage above 1 and at most 100, got {self.in_time:g}",
+            ),
+            (self.cost is None or 0.0 <= self.cost < math.inf, f"--cost: must be 0 or more, got {self.cost}"),
+            (
+                self.late_cost is None or 0.0 <= self.late_cost < math.inf,
+                f"--late_cost: must be 0 or more, got {self.late_cost}",
+            ),
+            (self.late_cost is None or self.cost is not None, "--late_cost: requires --cost"),
+            (
+                self.growth is None or -100.0 < self.growth < math.inf,
+                f"--growth: must be above -100, got {self.growth}",
+            ),
+        ):
+            if not is_valid:
+                raise ConfigurationError(message)
+
+
+@dataclass(frozen=True)
+class CheapestCapacity:
+    """The pool capacity that minimizes the combined cost of capacity and late work."""
+
+    units: float
+    late: float  # share of the work
+    saved: float  # annual savings compared with today
+
+
+@keep_old_names(
+    more="growth_percent",
+    with_more="enough_after_growth",
+    if_patient="enough_by_deadline",
+    short="scarce_capacity",
+    if_short="value_share_if_scarce",
+    now="current_outcome",
+    then="pooled_outcome",
+    fewer="reduced_outcome",
+    hardly_enough="reduced_capacity",
+    grew="trend",
+)
+@dataclass(frozen=True)
+class ResourcePlan:
+    """The planning result for one resource."""
+
+    resource: str
+    work: Work  # in steps, even if the rows are jobs
+    simulator: Simulator  # produces the headline and the outcomes below
+    needs: Mapping[str, Need]  # by rule
+    enough: float  # recommended pool capacity, rounded up
+    growth_percent: float  # demand growth, in per cent
+    enough_after_growth: float  # recommended capacity after that growth
+    enough_by_deadline: Mapping[str, float]  # recommended capacity; empty if the user passed --patience
+    scarce_capacity: float  # mean demand in the last third of the table
+    value_share_if_scarce: Mapping[str, float]  # on-time share of that demand's value at `scarce_capacity`
+    current_outcome: QueueOutcome  # with the current quotas
+    pooled_outcome: QueueOutcome  # with one pool of the recommended capacity
+    reduced_outcome: QueueOutcome  # with one pool of `reduced_capacity` units; shows the binding constraint
+    saved: float | None  # annual savings
+    cheapest: CheapestCapacity | None  # None unless both unit cost and late cost are given
+
+    @property
+    def today(self) -> float:
+        """Current capacity: the sum of the teams' quotas."""
+        return self.simulator.today
+
+    @property
+    def peak(self) -> float:
+        """Peak concurrent demand."""
+        return self.simulator.peak
+
+    @property
+    def never_used(self) -> float:
+        """The amount by which current capacity exceeds peak demand, or 0 if it does not.
+
+        This much capacity would always be idle if the teams shared one pool.
+        """
+        return max(self.today - self.peak, 0.0)
+
+    @property
+    def reduced_capacity(self) -> float:
+        """A pool capacity slightly below the required capacity.
+
+        The report uses it to show which service-level target a smaller pool would miss first.
+        """
+        return _reduce_capacity(self.simulator, self.needs[self.simulator.pool])
+
+    @property
+    def compared_weeks(self) -> int:
+        """The number of weeks in each of the two periods that `trend` compares.
+
+        The periods lie at the start and at the end of the demand table. Each covers a quarter of the table,
+        but at least one week. The result is 0 if the table is shorter than two weeks.
+        """
+        weeks = len(self._totals) // self.work.steps_in_week
+        return max(weeks // 4, int(weeks >= 2))
+
+    @property
+    def trend(self) -> float:
+        """Relative change in demand between the first and the last `compared_weeks` weeks of the table."""
+        steps = self.compared_weeks * self.work.steps_in_week
+        return float(self._totals[-steps:].sum() / self._totals[:steps].sum() - 1.0) if steps else 0.0
+
+    @cached_property
+    def _totals(self) -> np.ndarray:
+        """The total demand in each step, starting at the first step with any demand.
+
+        All the work of a job is attributed to the step in which the job was submitted.
+        """
+        if isinstance(self.simulator, WholeJobs):
+            jobs = self.simulator.jobs
+            return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)
+        return np.trim_zeros(self.work.amounts.sum(axis=1), "f")
+
+
+def count_stages(case: Case, has_deadlines: bool) -> int:
+    """Return the number of stages that the progress bar shows while all resources are planned."""
+    return len(case.work) * (
+        len(SHARING_RULES) + 2 * bool(case.jobs) + len(_TYPICAL_DEADLINES) * (not has_deadlines) + 1
+    )
+
+
+def plan_resource(
+    case: Case, resource: str, question: Question, has_deadlines: bool, progress: StageProgress
+) -> ResourcePlan:
+    """Compute the required capacity, waiting times and savings for one resource.
+
+    ``has_deadlines`` is true if the user specified how long work may wait, with the ``--patience`` option.
+    If it is false, the plan also lists the capacity required for each of a few typical deadlines.
+
+    Raises:
+        ConfigurationError: a cost is given that does not apply to the resource.
+    """
+    periods_per_year = _billing_periods_per_year(case, resource, question)
+    pausable = PausableWork(case.work[resource], case.step_seconds)
+    simulator = WholeJobs(case.jobs[resource], case.quotas_guessed) if case.jobs else pausable
+    needs, value_share_if_scarce = _compare_sharing_rules(pausable, question, progress)
+    standard = simulator.standard(question.in_time)
+    for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
+        progress.begin("replaying whole jobs")
+        needs[rule] = simulator.need(rule, standard)
+    need = needs[simulator.pool]
+    enough = simulator.recommended(need, standard)
+    enough_by_deadline = {} if has_deadlines else _capacity_by_deadline(simulator, enough, question, progress)
+    progress.begin("simulating the recommended pool")
+    growth_percent = _DEFAULT_GROWTH if question.growth is None else question.growth
+    saved = None if question.cost is None else (simulator.today - enough) * question.cost * periods_per_year
+    return ResourcePlan(
+        resource,
+        pausable.work,
+        simulator,
+        needs,
+        enough,
+        growth_percent,
+        _capacity_after_growth(simulator, need, enough, growth_percent),
+        enough_by_deadline,
+        scarce_capacity=_held_out_work(pausable.work).mean_demand,
+        value_share_if_scarce=value_share_if_scarce,
+        current_outcome=simulator.current_outcome,
+        pooled_outcome=simulator.outcome(simulator.pool, np.array([enough])),
+        reduced_outcome=simulator.outcome(simulator.pool, np.array([_reduce_capacity(simulator, need)])),
+        saved=saved,
+        cheapest=_find_cheapest_capacity(simulator, pausable.work.mean_demand, question, periods_per_year),
+    )
+
+
+def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
+    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost.
+
+    A reusable resource, such as GPUs, is billed per hour. A consumable resource is billed per time step,
+    unless its unit includes a period. For example, a resource measured in GB per day is billed per day.
+    """
+    unit = case.units[resource]
+    if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
+        return _HOURS_A_YEAR
+    if unit.measure is Measure.MONEY:
+        raise ConfigurationError(
+            f"--cost: does not apply, because {unit.name!r} is already an amount of money. Omit --cost, or "
+            "select a different demand column with --amount COLUMN"
+        )
+    if unit.period is not None:
+        return YEAR / unit.period
+    if case.steps_a_year is None:
+        raise ConfigurationError(
+            f"--cost: needs the length of a step to compute a yearly cost, because {unit.name!r} is consumed "
+            "and billed per time step. Set the length with --step, such as --step 1h"
+        )
+    return case.steps_a_year
+
+
+def _compare_sharing_rules(
+    pausable: PausableWork, question: Question, progress: StageProgress
+) -> tuple[dict[str, Need], dict[str, float]]:
+    """Compare the rules for sharing capacity between teams, and return two dictionaries keyed by rule name.
+
+    The first holds the capacity that each rule needs to meet the service level.
+
+    The second shows how well each rule copes with a shortage. The last third of the workload is simulated
+    with a capacity that only equals its mean demand. The entry is the value of the work finished on time,
+    divided by the value of all the simulated work.
+    """
+    recent = _held_out_work(pausable.work)
+    worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
+    by_identity = dict[Hashable, tuple[Need, float]]()
+    needs = dict[str, Need]()
+    value_share_if_scarce = dict[str, float]()
+    for name, factory in SHARING_RULES.items():
+        progress.begin(f"simulating {factory.title}")
+        rule = pausable.rule(name)
+        if rule.identity not in by_identity:
+            need = pausable.need(name, pausable.standard(question.in_time))
+            done = simulate_queues(recent, rule, np.array([recent.mean_demand])).worth[0]
+            by_identity[rule.identity] = need, float(done) / worth
+        needs[name], value_share_if_scarce[name] = by_identity[rule.identity]
+    return needs, value_share_if_scarce
+
+
+def _held_out_work(work: Work) -> Work:
+    """Return the last third of the workload, on which the rules for sharing capacity are scored.
+
+    One of these rules is a learned bidding policy, which is trained only on the first two thirds.
+    """
+    return replace(work, amounts=work.amounts[round(TRAINING_FRACTION * len(work.amounts)) :])
+
+
+def _capacity_by_deadline(
+    simulator: Simulator, enough: float, question: Question, progress: StageProgress
+) -> dict[str, float]:
+    """Return the recommended capacity for a few typical deadlines: no wait, one hour and one day."""
+    capacities = {}
+    for name, seconds in _TYPICAL_DEADLINES.items():
+        progress.begin(f"simulating the work {name}")
+        other = simulator.with_patience(seconds)
+        if other is simulator:
+            capacities[name] = enough
+        elif other is not None:
+            standard = other.standard(question.in_time)
+            capacities[name] = other.recommended(other.need(other.pool, standard), standard)
+    return capacities
+
+
+def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
+    """Return the capacity to recommend if demand grows by ``percent`` percent.
+
+    ``enough`` is the capacity recommended for today's demand. The result is always large enough for every
+    job that fits into ``enough``, even if the growth is negative.
+    """
+    units = (need.enough or math.inf) * (1.0 + percent / 100.0)
+    if isinstance(simulator, WholeJobs):
+        sizes = simulator.jobs.size
+        units = max(units, float(sizes.max(where=sizes <= enough, initial=0.0)))
+    return simulator.rounded(units)
+
+
+def _reduce_capacity(simulator: Simulator, need: Need) -> float:
+    """Return a capacity slightly below the required capacity.
+
+    The result is rounded down if the workload consists of jobs whose sizes are all integers.
+    """
+    units = _REDUCED_FRACTION * (need.enough or math.inf)
+    return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
+
+
+def _find_cheapest_capacity(
+    simulator: Simulator, mean_demand: float, question: Question, periods_per_year: float
+) -> CheapestCapacity | None:
+    """Return the capacity with the lowest total cost, or None if ``--cost`` or ``--late_cost`` is missing."""
+    if question.cost is None or question.late_cost is None:
+        return None
+    units = np.linspace(0.5 * mean_demand, max(simulator.peak, simulator.today), _COST_GRID_POINTS)
+    if isinstance(simulator, WholeJobs) and simulator.whole:
+        units = np.unique(np.ceil(units))
+    late = 1.0 - simulator.in_time(simulator.pool, units)  # (B,)
+    costs = question.cost * units + question.late_cost * mean_demand * late
+    late_today = float(1.0 - simulator.current_outcome.total_in_time[0])
+    today = question.cost * simulator.today + question.late_cost * mean_demand * late_today
+    best = int(costs.argmin())
+    return CheapestCapacity(
+        float(units[best]), float(late[best]), (today - float(costs[best])) * periods_per_year
+    )

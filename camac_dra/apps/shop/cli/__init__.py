@@ -1,0 +1,1 @@
+"""The command ``schedule``, and the part of ``deploy`` that concerns a running shop."""

@@ -1,0 +1,228 @@
+"""Deploys the order book's agents, or one of its rules, in a running shop."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from typing import Any
+
+from camac_dra.apps.shop.running_shop.deployment import ShopDeployment
+from camac_dra.apps.shop.running_shop.plant import RunningShop, open_shop
+from camac_dra.apps.shop.running_shop.report import ShopDeployed
+from camac_dra.apps.shop.running_shop.state import read_state
+from camac_dra.deployment.runtime.chaos import ChaosSpec
+from camac_dra.deployment.runtime.connection import describe_plant
+from camac_dra.deployment.runtime.deploy import Request, join_cluster, load_agents
+from camac_dra.deployment.runtime.loop import Options
+from camac_dra.deployment.runtime.plant_thread import PlantThread
+from camac_dra.deployment.runtime.reporter import Reporter
+from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
+from camac_dra.environment.scenarios.job_shop.order_book.baselines import TunedRule
+from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
+from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
+from camac_dra.environment.scenarios.job_shop.order_file import READING_OPTIONS, warn_of_dropped_options
+from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.tables.order_table.option_rules import invalid_options
+from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import (
+    CapabilityError,
+    ConfigurationError,
+    FleetError,
+    PlantError,
+    check_integer,
+    check_number,
+    check_one_of,
+)
+from camac_dra.utils.file_handler import StrPath, writable_directory
+from camac_dra.utils.reporting.progress import EventWriter, StopRequest
+from camac_dra.utils.schema import Config
+
+SHIPPED = "builtin:order_book"
+INTERVAL = 5.0  # seconds between decisions, by default
+_FIRST_READ_SECONDS = 30.0
+RULES: dict[str, Any] = {rule.name: rule for rule in OrderBook.heuristics if issubclass(rule, TunedRule)}
+
+
+@dataclass(frozen=True)
+class ShopRequest:
+    """The arguments of a deployment in a running shop. Those without a comment are as in `Request`."""
+
+    checkpoint: StrPath | None = SHIPPED
+    rule: str | None = None  # edd, atcs, expert or mwkr, instead of the agents
+    steps: int | None = None  # decisions; None: until stopped
+    reading: ReadOptions = ReadOptions()  # noqa: RUF009 - frozen; the state supplies ``now``
+    interval: float = INTERVAL
+    shadow: bool = False
+    agents_per_actor: int | None = None
+    chaos: ChaosSpec | None = None
+    log_dir: StrPath | None = None
+    address: str | None = None
+    seed: int | None = None
+    action_mode: str | None = None
+    trust: bool = False
+
+    def __post_init__(self) -> None:
+        """Raise `ConfigurationError` if an argument is out of range, or would have no effect."""
+        if self.rule is None and self.checkpoint is None:
+            raise ConfigurationError(f"--checkpoint: is required without --policy. Pass {SHIPPED}, or a run")
+        if self.rule == "search":
+            raise CapabilityError(
+                "--policy: search follows a plan, but a running shop is dispatched from each state anew. Use "
+                f"{', '.join(RULES)}, or the command `schedule` for a plan"
+            )
+        if self.rule is not None:
+            check_one_of("--policy:", self.rule, RULES, ConfigurationError)
+            for name in ("agents_per_actor", "chaos", "seed", "action_mode"):
+                if getattr(self, name) is not None:
+                    raise ConfigurationError(f"--{name}: has no effect on a rule, which runs without agents")
+        for name in ("now", "sheet"):
+            if getattr(self.reading, name) is not None:
+                raise ConfigurationError(f"--{name}: has no effect, because the shop reports its own state")
+        for name, rule in invalid_options(self.reading):
+            raise ConfigurationError(f"--{name}: {rule}")
+        if self.steps is not None:
+            check_integer("--steps:", self.steps, 1, ConfigurationError)
+        check_number("--interval:", self.interval, ConfigurationError)
+        self.for_runtime(None)
+
+    def for_runtime(self, plant: str | None) -> Request:
+        """Return the arguments that all deployments have."""
+        chaos = self.chaos or ChaosSpec()
+        try:
+            options = Options(self.agents_per_actor, interval=self.interval, shadow=self.shadow, chaos=chaos)
+        except ConfigurationError as error:  # the message starts with the option's name
+            raise ConfigurationError(f"--{error}") from None
+        names = ("checkpoint", "rule", "seed", "steps", "address", "log_dir", "trust", "action_mode")
+        return Request(plant=plant, options=options, **{name: getattr(self, name) for name in names})
+
+
+def deploy_shop(
+    shop: RunningShop | str,
+    request: ShopRequest | None = None,
+    *,
+    config: Config | None = None,
+    stop: Callable[[], bool] = lambda: False,
+    say: Callable[[str], None] = lambda text: None,
+) -> ShopDeployed:
+    """Dispatch a shop until ``request.steps`` decisions are made, ``stop()`` is true, or a signal arrives.
+
+    ``shop`` may also be a value of ``--plant``. ``config`` defaults to the checkpoint's. If the shop fails
+    for good after its first state, the error is the result's ``failure``.
+
+    Raises:
+        ConfigurationError: the agents are not those of an order book, or the shop cannot be read.
+        TraceError: the shop's first state is malformed.
+        FleetError: the agents do not start.
+    """
+    request = request or ShopRequest()
+    common = request.for_runtime(shop if isinstance(shop, str) else None)
+    config = config or _stored_config(request)
+    check_scenario(config)
+    given = [*request.reading.given(READING_OPTIONS), "now", "sheet"]  # the last two cannot apply
+    warn_of_dropped_options("The shop's state", config.environment.held_out().dynamics.options, given)
+    problem = fit_run_to_data(config.with_value("environment.dynamics.options", {}))  # without a run's files
+    policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
+    plant = open_shop(shop) if isinstance(shop, str) else shop
+    notes = read_state(_first_state(plant), request.reading).notes
+    for note in (
+        *notes,
+        describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),
+    ):
+        say(note)
+    failure = None
+    with ExitStack() as stack:
+        join_cluster(problem, common, stack, say)
+        stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
+        folder = None if request.log_dir is None else writable_directory(request.log_dir)
+        writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
+        report = Reporter(say, request.steps, None, writer)
+        deployment = stack.enter_context(
+            ShopDeployment(
+                plant,
+                policy,
+                problem,
+                request.reading,
+                common.options,
+                report=report,
+                say=say,
+                folder=folder,
+                notes=notes,
+            )
+        )
+        signal = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
+        steps = request.steps
+        say(
+            "Making decisions until Ctrl-C"
+            if steps is None
+            else f"Making {steps} decision{'s' * (steps > 1)}"
+        )
+        try:
+            deployment.run(steps or sys.maxsize, lambda: bool(signal or stop()))
+        except (PlantError, FleetError) as error:
+            failure = error
+        summary = deployment.summary()
+    return ShopDeployed(
+        summary, signal.signal_number, deployment.problems, failure, report.figures, False, data_notes=notes
+    )
+
+
+def check_scenario(config: Config) -> None:
+    """Raise `CapabilityError` unless the problem is an order book with the standard auction."""
+    problem = config.environment
+    if problem.factory is not None or not issubclass(dynamics_class(problem), OrderBook):
+        raise CapabilityError(
+            f"--plant: a running shop needs the agents or rules of the order book. Those of "
+            f"{problem.factory or problem.dynamics.kind!r} know no due dates, set-ups or choice of machines. "
+            f"Use --checkpoint {SHIPPED}, or a run of --config own_shop"
+        )
+    if problem.mechanism != "highest_bid":
+        raise CapabilityError(
+            f"environment.mechanism: must be 'highest_bid' in a running shop, got {problem.mechanism!r}"
+        )
+
+
+def _stored_config(request: ShopRequest) -> Config:
+    stored = None if request.checkpoint is None else load_policy(request.checkpoint, trust=request.trust)
+    return (stored and stored.config) or build_config("order_book")
+
+
+def _load_rule(name: str, config: Config) -> Rule:
+    """Return a rule with the constants that `evaluate` would give it."""
+    baseline = RULES[name]()
+    baseline.tune(config.environment)
+    return baseline.rule
+
+
+def _load_bidders(config: Config, request: Request, say: Callable[[str], None]) -> JointPolicy:
+    problem = config.environment
+    policy = load_agents(config, request, problem)
+    assert policy.team is not None
+    is_shared = len(policy.actors) == 1 and not policy.team.num_ids
+    is_plain = policy.audience == "nobody" and not policy.actors[0].memory_size
+    if not (
+        is_shared and is_plain and (problem.observation_type, problem.action_type) == ("field", "priority")
+    ):
+        raise CapabilityError(
+            "--checkpoint: a running shop needs agents that bid from the order book's features alone, with "
+            f"one shared policy and no agent ids, hidden state or messages. Those of {SHIPPED} and of "
+            "--config own_shop do"
+        )
+    for note in action_mode_notes(policy.action_mode):
+        say(note)
+    return policy
+
+
+def _first_state(shop: RunningShop) -> object:
+    """Read the state once, without retries, so that a wrong address is reported before Ray starts."""
+    with closing(PlantThread()) as thread:
+        try:
+            return thread.call(shop.state, _FIRST_READ_SECONDS)
+        except PlantError as error:
+            raise ConfigurationError(f"--plant: {error}") from None
+        except Exception as error:  # a user's shop may raise anything
+            raise ConfigurationError(f"--plant: state() raised {type(error).__name__}: {error}") from error

@@ -1,0 +1,290 @@
+"""The decision loop of a running shop: read the state, hold the auctions, send the starts.
+
+Axes: K bidders.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import logging
+import re
+import time
+import zlib
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+
+import numpy as np
+import ray
+
+from camac_dra.apps.shop.running_shop.dispatcher import Auction, Dispatcher
+from camac_dra.apps.shop.running_shop.host import BidderHost, Bidders
+from camac_dra.apps.shop.running_shop.plant import RunningShop
+from camac_dra.apps.shop.running_shop.report import ShopSummary
+from camac_dra.apps.shop.running_shop.state import Operation, ShopState, read_state
+from camac_dra.coordination.agreement import CommunicationCost
+from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, LATE, NOT_FINITE
+from camac_dra.deployment.runtime.host import BatchPolicy
+from camac_dra.deployment.runtime.ledger import FILE, RuntimeMetrics, append_rows
+from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
+from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
+from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
+from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
+from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
+from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.utils.errors import PlantError, TraceError
+from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.reporting.reports import escape_csv_cell
+from camac_dra.utils.schema import Config
+
+COLUMNS = ("time", "decision", "now", "advice", "order", "step", "machine", "decided_by", "sent", "seconds")
+UNOPPOSED = "unopposed"
+_NUMBER = re.compile(r"-?[\d.]+")
+_MAX_NOTES = 100  # some quote a cell, so their number has no natural bound
+_BID_DIGITS = 9  # as in the mechanism highest_bid
+# Two orders and one machine: their auction loads the compiled code.
+_WARM_UP = {"now": 0, "orders": [{"order": name, "step": 1, "machine": "M", "time": 1} for name in "AB"]}
+
+_log = logging.getLogger(__name__)
+
+
+@dataclass
+class _Decision:
+    """The auctions and starts of one state."""
+
+    deadline: float  # monotonic; later auctions are left to the rule
+    starts: list[Operation] = field(default_factory=list)
+    winners: dict[object, tuple[Operation | None, str]] = field(default_factory=dict)  # by machine; source
+    fallbacks: list[tuple[int, str]] = field(default_factory=list)  # the agent and the reason, per bid
+    auctions: int = 0
+
+
+class ShopDeployment(DecisionLoop[ShopSummary]):
+    """Dispatches a running shop with trained agents, or with a rule in this process.
+
+    Guarantees:
+
+    - Starts follow from the state that was just read, and are sent once. Ignored ones are decided anew.
+    - A malformed state is counted as a problem, and nothing is sent.
+    - A decision waits for the agents for at most the message timeout, over all of its auctions.
+    - The order of a dead or late agent wins exactly if the rule prefers it to all other bidders.
+    """
+
+    def __init__(
+        self,
+        shop: RunningShop,
+        policy: BatchPolicy | Rule,
+        config: Config,
+        reading: ReadOptions,
+        options: Options,
+        *,
+        report: Report | None = None,
+        say: Callable[[str], None] = lambda text: None,
+        folder: Path | None = None,
+        notes: Iterable[str] = (),
+    ) -> None:
+        """Start the bus and the agent processes, as `Deployment` does. ``notes`` have already been shown."""
+        self._rule = policy if isinstance(policy, Rule) else None
+        hosted = None if isinstance(policy, Rule) else policy
+        for name in ("drop", "delay", "partitions"):
+            if getattr(options.chaos, name):
+                _log.warning("--chaos.%s: has no effect, because these agents send no messages", name)
+        _load_compiled_code()
+        problem = config.environment
+        agents = problem.agent_ids
+        super().__init__(agents, hosted, BidderHost, problem, config.coordination, options, report, say)
+        self._shop = shop
+        self._reading = reading
+        self._dispatcher = Dispatcher()
+        self._plant_thread = PlantThread()
+        self._plant_thread.stop = self._is_stopped
+        self._cleanup.callback(self._plant_thread.close)
+        self._telemetry = RuntimeTelemetry()
+        self._metrics = RuntimeMetrics(agents) if ray.is_initialized() else None
+        self._log_file = None if folder is None else folder / FILE
+        self._totals: Counter[str] = Counter()
+        self._open_orders = 0
+        self._malformed = ""  # the problem of the latest state, as first reported
+        self._say = say
+        self._announced = {_NUMBER.sub("", note) for note in notes}
+        self._failing_since: float | None = None  # of the calls to `RunningShop.start`
+
+    @property
+    def problems(self) -> dict[str, int]:
+        """The number of times that each malformed state, or error of the shop or the agents, has occurred."""
+        return dict(self.fleet.problems + self._plant_thread.problems)
+
+    def step(self) -> list[Operation]:
+        """Read the state, decide, and send the starts unless in shadow mode. Return the starts.
+
+        Raises:
+            PlantError: the shop kept failing for longer than `Options` allows.
+        """
+        self._inject_faults()
+        self.fleet.supervise()
+        started = time.monotonic()
+        document = self._plant_thread.call_with_retries(self._shop.state, self.options.outage)
+        observed = time.monotonic()
+        try:
+            state = read_state(document, self._reading)
+        except TraceError as error:
+            self._note_malformed(f"Nothing was started: {error}")
+            self._count(_Decision(observed), time.monotonic() - observed, started)
+            return []
+        self._malformed = ""
+        self._announce(state.notes)
+        self._open_orders = state.num_orders
+        decision = _Decision(time.monotonic() + self._timeout)
+        decision.starts = self._dispatcher.decide(state, partial(self._choose, decision))
+        latency = time.monotonic() - observed
+        is_sent = False
+        try:
+            is_sent = not self.options.shadow and self._send(decision.starts)
+        finally:
+            self._write_log(state, decision, is_sent, latency)
+            self._count(decision, latency, started)
+        return decision.starts
+
+    def summary(self) -> ShopSummary:
+        """Return a summary of all decisions so far."""
+        seconds = time.monotonic() - self._started
+        fleet = self.fleet
+        runtime = self._telemetry.runtime_summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats())
+        return ShopSummary(
+            **vars(runtime),
+            shadow=self.options.shadow,
+            starts=self._totals["starts"],
+            auctions=self._totals["auctions"],
+            malformed_states=self._totals["malformed"],
+            open_orders=self._open_orders,
+        )
+
+    def _announce(self, notes: Iterable[str]) -> None:
+        """Say each new kind of note on the reading of a state, such as that a column is ignored."""
+        for note in notes:
+            if (kind := _NUMBER.sub("", note)) not in self._announced and len(self._announced) < _MAX_NOTES:
+                self._announced.add(kind)
+                self._say(note)
+
+    def _note_malformed(self, problem: str) -> None:
+        """Count a malformed state. Warn once while a fault lasts, although its row and its times may move."""
+        if _NUMBER.sub("", problem) != _NUMBER.sub("", self._malformed):
+            self._malformed = problem
+            _log.warning("%s", problem)
+        count_problem(self.fleet.problems, self._malformed)
+        self._totals["malformed"] += 1
+
+    def _choose(self, decision: _Decision, auction: Auction) -> int:
+        """Return the index of an auction's winner, and record it in the ``decision``."""
+        decision.auctions += 1
+        if self._rule is not None:
+            winner, source = auction.choice_of(self._rule), BASELINE
+        else:
+            bids, sources = self._collect_bids(decision, auction)
+            winner = int(bids.round(_BID_DIGITS).argmax())
+            if (sources != AGENTS).any() and sources[choice := auction.choice_of()] != AGENTS:
+                winner = choice
+            source = sources[winner]
+        decision.winners[auction.machine] = auction.bidders[winner], source
+        return winner
+
+    def _collect_bids(self, decision: _Decision, auction: Auction) -> tuple[np.ndarray, np.ndarray]:
+        """Return the bids (K,), with minus infinity for missing ones, and each one's source (K,)."""
+        names = [auction.machine if bidder is None else bidder.order for bidder in auction.bidders]
+        agents = np.array([agent_of(name, len(self._agents)) for name in names])
+        seats = {process: np.isin(agents, members) for process, members in enumerate(self._members)}
+        seats = {process: own for process, own in seats.items() if own.any()}
+        number = self._totals["auctions"] + decision.auctions
+        dead = self.fleet.dead
+        idle = [process for process in self.fleet.idle if process in seats]
+        answers = {}
+        if idle and (seconds := decision.deadline - time.monotonic()) > 0.0:
+            answers = self._ask_agents(Bidders(number, agents, auction.features()), idle, seconds)
+        bids, sources = np.full(len(agents), -np.inf), np.full(len(agents), AGENTS, object)
+        for process, own in seats.items():
+            answer = answers.get(process)
+            if answer is None or answer.step != number:
+                sources[own] = DEAD if process in dead + self.fleet.dead else LATE
+            elif np.isfinite(answer.requests).all():
+                bids[own] = answer.requests
+            else:
+                sources[own] = NOT_FINITE
+        missing = sources != AGENTS
+        decision.fallbacks += zip(agents[missing].tolist(), sources[missing], strict=True)
+        return bids, sources
+
+    def _send(self, starts: list[Operation]) -> bool:
+        """Send the starts, and return whether they were accepted. The next state replaces a retry."""
+        began, outage = time.monotonic(), self.options.outage
+        try:
+            self._plant_thread.call(partial(self._shop.start, [start.as_start() for start in starts]), outage)
+        except Exception as error:  # a user's shop may raise anything
+            problem = f"{type(error).__name__}: {error}"
+            self._failing_since = self._failing_since or began
+            if time.monotonic() - self._failing_since >= outage:
+                raise PlantError(
+                    f"the shop accepted no starts for {outage:g} s. Last error: {problem}"
+                ) from error
+            self._note_problem(f"The starts may not have arrived: {problem}")
+            return False
+        self._failing_since = None
+        return True
+
+    def _count(self, decision: _Decision, latency: float, started: float) -> None:
+        """Add a decision to the summary and the metrics. It ``started`` at this monotonic time."""
+        number = self._telemetry.decisions
+        self._totals.update(starts=len(decision.starts), auctions=decision.auctions)
+        if self._metrics is not None:
+            reasons = dict(decision.fallbacks)
+            self._metrics.count(latency, np.array([reasons.get(n, AGENTS) for n in range(len(self._agents))]))
+        fallbacks = Counter(reason for _, reason in decision.fallbacks)
+        duration = time.monotonic() - started
+        metrics = self._telemetry.count(fallbacks, CommunicationCost(), (), latency, duration) | {
+            OPEN_ORDERS: self._open_orders,
+            "shop/starts": len(decision.starts),
+            "shop/auctions": decision.auctions,
+            "shop/malformed_states": self._totals["malformed"],
+        }
+        self._report_metrics(number, metrics)
+
+    def _write_log(self, state: ShopState, decision: _Decision, is_sent: bool, latency: float) -> None:
+        """Log a row for each start, and for each machine that was auctioned and stays idle."""
+        if self._log_file is None:
+            return
+        when = (datetime.now(UTC).isoformat(timespec="milliseconds"), self._telemetry.decisions, state.now)
+        winners = dict(decision.winners)
+        rows: list[tuple[object, ...]] = []
+        for start in decision.starts:
+            winner, source = winners.pop(start.machine, (None, UNOPPOSED))
+            rows.append(("start", *start, source if winner == start else UNOPPOSED))
+        for machine, (winner, source) in winners.items():
+            rows.append(
+                ("idle", None, None, machine, source) if winner is None else ("wait", *winner, source)
+            )
+        text = io.StringIO()
+        for row in rows:
+            cells = (*when, *row, is_sent, f"{latency:.4f}")
+            csv.writer(text, lineterminator="\n").writerow(
+                escape_csv_cell(cell) if isinstance(cell, str) else cell for cell in cells
+            )
+        with self._suppress_output_errors(), output_errors(self._log_file):
+            append_rows(self._log_file, COLUMNS, text.getvalue())
+
+
+def agent_of(name: object, num_agents: int) -> int:
+    """Return the agent that bids for an order, or for a machine. It is the same after a restart."""
+    return zlib.crc32(ascii(name).encode()) % num_agents
+
+
+def _load_compiled_code() -> None:
+    """Play a small auction, since loading or compiling the simulator would make the first advice stale."""
+
+    def choose(auction: Auction) -> int:
+        auction.features()
+        return auction.choice_of()
+
+    Dispatcher().decide(read_state(_WARM_UP), choose)

@@ -1,0 +1,105 @@
+"""The ``schedule`` command: its screen, its files and its imports."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra.apps.shop.scheduling import Plan
+from camac_dra.run import main
+from camac_dra.utils.shop import Schedule, Shop
+from tests.recipes import Recipe
+from tests.test_job_shop import command
+
+ORDERS = 'order,machine,time,due\n=A1,saw,0.1,5\n=A1,mill,0.2,5\n"b;<i>",mill,15.7,9\n'
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("orders.csv").write_text(ORDERS)
+
+
+@pytest.mark.slow
+def test_the_plan_has_round_numbers_and_names_stay_text():
+    screen = command("schedule", "orders.csv", "--output", "new/plan.csv", "--effort", 0.1)
+    assert Path("new/plan.csv").read_text().splitlines() == [
+        "order,step,machine,start,end",
+        '"\'=A1","1","saw",0,0.1',
+        '"\'=A1","2","mill",0.1,0.3',
+        '"b;<i>","1","mill",0.3,16',
+    ]
+    assert "1 of 2 orders will be late: b;<i> by 7." in screen
+    assert "tardiness is 7, which is 60.2 % less than the 17.6 of dispatching by earliest due date" in screen
+    page = Path("new/plan.html").read_text("utf-8")
+    assert "60.2" in page
+    assert "<i>" not in page.replace("<i></i>", "")
+
+
+@pytest.mark.parametrize(
+    ("agents", "rule", "verdict"),
+    [
+        (8, 10, "contributed: the search ended 20.0 % lower from their plan"),
+        (10, 9, "did not contribute: the search ended 10.0 % lower from a rule's"),
+        (10, 10 + 1e-12, "made no difference"),
+    ],
+)
+def test_the_summary_says_whether_the_agents_contributed(agents, rule, verdict):
+    shop = Shop("shop", ("a",), ("saw",), np.zeros(1, int), np.zeros(1, int), np.ones(1))
+    textbook, from_rule, from_agents = (
+        Schedule(shop, np.array([[end - 1.0, end]])) for end in (20, rule, agents)
+    )
+    plan = Plan({"mwkr": textbook}, from_rule, from_agents)
+    assert verdict in plan.summary()[1]
+    assert plan.lateness() == f"All orders are done at {min(agents, rule)}."
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("--output orders.csv", "--output: orders.csv is also an input file"),
+        ("--output plan.xlsx", "--output: the file name must end in .csv"),
+        ("--output plan.csv --checkpoint runs/none", "runs/none: no such run"),
+        ("--output plan.csv --training.seed 1", "does not accept settings"),
+        ("--output plan.csv --hours always", "--hours"),
+    ],
+)
+def test_bad_options_write_nothing(words, message, capsys):
+    assert main(["schedule", "orders.csv", *words.split()]) == 2
+    assert message in capsys.readouterr().err
+    assert [(file.name, file.read_text()) for file in Path().iterdir()] == [("orders.csv", ORDERS)]
+
+
+def test_the_manuals_examples_run():
+    recipe = Recipe("docs/schedule.md", "One plan for your orders")
+    Path("orders.csv").write_text(recipe.block("csv"))
+    _, mid_shift = recipe.commands
+    screen = command(*mid_shift)
+    assert " ".join(recipe.block("text").split()) in screen
+    exec(recipe.block("python"), {})
+    assert Path("from_python.csv").read_text() == Path("plan.csv").read_text()
+
+
+@pytest.mark.slow
+def test_a_bad_header_is_refused_without_torch_and_a_plan_needs_no_ray():
+    Path("bad.csv").write_text("job;where\n1;saw\n")
+    program = (
+        "import sys; from camac_dra.run import main\n"
+        "assert main('schedule bad.csv --output plan.csv --checkpoint builtin:order_book'.split()) == 2\n"
+        "assert 'torch' not in sys.modules\n"
+        "assert main('schedule orders.csv --output plan.csv'.split()) == 0\n"
+        "assert 'torch' in sys.modules and 'ray' not in sys.modules"
+    )
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=250)
+    assert done.returncode == 0, done.stderr
+    assert "the header must contain" in done.stderr
+
+
+def test_columns_that_cannot_be_followed_are_explained(capsys):
+    Path("orders.csv").write_text("order,machine,time,Status\na,saw,1,Completed\n")
+    assert "planned in full, whatever 'Status' says" in command("schedule", "orders.csv", "--output", "a.csv")
+    Path("orders.csv").write_text("order,machine,time,Down from,Down until\na,saw,1,,\n,saw,,50,60\n")
+    assert main(["schedule", "orders.csv", "--output", "b.csv"]) == 2
+    assert "'Down from' is not supported" in capsys.readouterr().err

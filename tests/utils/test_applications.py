@@ -1,0 +1,28 @@
+"""The core finds the applications' entry points by name."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from camac_dra.apps.holding.schedulers import SCHEDULERS
+from camac_dra.deployment.plants import SCHEDULER_PREFIXES
+from camac_dra.utils.applications import ENTRY_POINTS, load_entry_point
+
+
+@pytest.mark.parametrize("name", ENTRY_POINTS)
+def test_entry_point_is_defined_in_an_application(name: str) -> None:
+    entry_point = load_entry_point(name)
+    definition = getattr(entry_point, "run", entry_point)
+    assert getattr(definition, "__module__", definition.__name__).startswith("camac_dra.apps.")
+
+
+def test_the_package_loads_exactly_the_listed_entry_points(root: Path) -> None:
+    source = "".join(path.read_text() for path in (root / "camac_dra").rglob("*.py"))
+    assert set(re.findall(r'load_entry_point\("(\w+)"\)', source)) == set(ENTRY_POINTS)
+
+
+def test_the_core_recognises_every_scheduler() -> None:
+    assert set(SCHEDULER_PREFIXES) == set(SCHEDULERS)
