@@ -31,9 +31,9 @@ from hypothesis import settings  # noqa: E402
 
 from tests.real_kubernetes import kubernetes, kubernetes_session, pytest_runtest_teardown  # noqa: E402, F401
 from tests.real_slurm import slurm, slurm_session  # noqa: E402, F401 (fixtures)
-from tests.stack_cache import cache_frames_without_a_file  # noqa: E402
+from tests.stack_cache import skip_module_searches  # noqa: E402
 
-cache_frames_without_a_file()
+skip_module_searches()
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
 settings.register_profile("no_deadlines", deadline=None)

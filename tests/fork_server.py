@@ -26,8 +26,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
-from tests.stack_cache import cache_frames_without_a_file
+from tests.stack_cache import skip_module_searches
 from tests.tools import forked_worker, light_ray, minimal_agent
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -43,11 +44,28 @@ LIBRARIES = (
     "requests",
     "rich.console",
     "scipy.linalg",
+    "scipy.signal",
     "scipy.sparse",
     "torch",
+    "torch._dynamo",
+    "torch._inductor.config",
     "yaml",
 )
-RLLIB_LIBRARIES = ("scipy.signal", "torch._dynamo")
+# For the workers of a local Ray, which need not ship this package
+LOCAL_MODULES = (
+    "camac_dra.training.experiment",
+    "hypothesis",  # workers import test modules for their classes
+    "numba",
+    "pytest",
+)
+# Imported at the first worker's request, because Ray reads its settings from that worker's environment
+RAY_MODULES = (
+    "ray",
+    "ray.rllib.algorithms.ppo.torch.ppo_torch_learner",
+    "camac_dra.rllib.runs",
+    "camac_dra.deployment.runtime.deploy",
+    "camac_dra.training.distributed.worker",
+)
 STREAMS = 3  # standard input, output and error
 
 
@@ -59,7 +77,7 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
 
     from camac_dra.utils.cluster.ray_settings import start_ray
 
-    with fork_server(["camac_dra.training.experiment", *LIBRARIES, *RLLIB_LIBRARIES, "ray"]) as folder:
+    with fork_server([*LIBRARIES, *LOCAL_MODULES, *RAY_MODULES]) as folder:
         with light_ray.light_ray(folder), pytest.MonkeyPatch.context() as patch:
             for name, value in light_ray.WITHOUT_MONITORING.items():
                 patch.setenv(name, value)
@@ -74,8 +92,9 @@ def ray_with_forked_workers(**options: Any) -> Iterator[None]:
 def fork_server(modules: Sequence[str]) -> Iterator[Path]:
     """Run `serve` in a child process, and yield a folder with its socket and the scripts that use it.
 
-    The server imports ``modules``. They may include ``ray`` only if it serves one job on one node, because
-    Ray reads their ids on import. Only Linux can fork torch safely; elsewhere, the folder has no socket.
+    The server imports ``modules``. They may include `RAY_MODULES` only if it serves one job on one node,
+    because Ray reads their ids on import. Only Linux can fork torch safely; elsewhere, the folder has no
+    socket.
     """
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as listener:
         for script in (forked_worker, light_ray, minimal_agent):
@@ -103,8 +122,8 @@ def fork_server(modules: Sequence[str]) -> Iterator[Path]:
 def serve(listener: socket.socket, modules: Sequence[str]) -> None:
     """Import ``modules``, then fork a process for each connection, until standard input closes."""
     atexit.register(os._exit, 0)  # runs last; unloading the libraries would take each worker a second
-    cache_frames_without_a_file()
-    _preload([name for name in modules if name != "ray"])
+    skip_module_searches()
+    _preload([name for name in modules if name not in RAY_MODULES])
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the workers
     print("ready", flush=True)
     while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:
@@ -137,13 +156,19 @@ def _preload(modules: Sequence[str]) -> None:
 
 
 def _preload_ray(environ: dict[str, str]) -> None:
-    """Import Ray once, in a worker's environment, from which it reads its settings.
+    """Import `RAY_MODULES` once, in the environment of a worker."""
+    if "ray" in sys.modules or "RAY_JOB_ID" not in environ:
+        return
+    os.environ.update(environ)
+    _preload(["ray"])
+    import ray
 
-    RLlib must stay out: it seeds Ray's generator of ids, so that all workers would draw the same ones.
-    """
-    if "ray" not in sys.modules and "RAY_JOB_ID" in environ:
-        os.environ.update(environ)
-        _preload(["ray"])
+    def class_id() -> ray.ActorClassID:
+        return ray.ActorClassID(os.urandom(ray.ActorClassID.size()))
+
+    # The ids of RLlib's actor classes would seed Ray's generator, and all workers would draw the same ids.
+    with mock.patch("ray.actor.ActorClassID", from_random=class_id):
+        _preload(RAY_MODULES)
 
 
 def _enter_node(namespaces: Sequence[int], folder: str) -> None:

@@ -36,8 +36,12 @@ def light_ray(folder: Path, *, metrics: bool = False) -> Iterator[None]:
         is_minimal = component == ray_constants.PROCESS_TYPE_DASHBOARD_AGENT and not metrics
         return [sys.executable, client, *([str(folder / "minimal_agent.py")] if is_minimal else [])]
 
+    # No driver prints the workers' logs, and the log monitor would poll more files with each worker.
+    parameters = partial(
+        parameter.RayParams, setup_worker_path=client, include_log_monitor=False, no_monitor=True
+    )
     with (
-        patch.object(parameter, "RayParams", partial(parameter.RayParams, setup_worker_path=client)),
+        patch.object(parameter, "RayParams", parameters),
         patch.object(services, "_build_python_executable_command_memory_profileable", interpreter),
     ):
         yield
