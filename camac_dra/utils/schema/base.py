@@ -283,7 +283,12 @@ class Section(BaseModel):  # noqa: PLW1641 (pydantic adds the hash)
         """Return the default of the setting at a dotted path, or None if its section is absent."""
         parent, _, name = path.rpartition(".")
         section = self.value_at(parent) if parent else self
-        return section and type(section).model_fields[name].get_default(call_default_factory=True)
+        if section is None:
+            return None
+        field = type(section).model_fields[name]
+        factory: Any = field.default_factory
+        # get_default would inspect the factory's signature on every call.
+        return factory() if factory else field.get_default()
 
     def with_value(self, path: str, value: Any) -> Any:
         """Return a copy of this section with a new value at a dotted path. The copy is not validated."""
