@@ -18,10 +18,9 @@ from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.run import main
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.reporting.progress import Display
-from tests.training.small_runs import SignalAfter, assert_same_training, event_steps, metrics_of
+from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of
 
 TIMEOUT = 240.0  # per command, long enough for the slowest machine
-MAIN_JOB_TIMEOUT = 1200.0  # it shares the cores with other tests
 TINY = {
     "environment.max_episode_length": "5",
     "training.num_envs": "2",
@@ -172,42 +171,17 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 
 
 @pytest.mark.slow
-@pytest.mark.heavy
-@pytest.mark.timeout(MAIN_JOB_TIMEOUT + TIMEOUT)
-def test_command_without_arguments_plans_trains_and_deploys(root: Path, tmp_path: Path) -> None:
-    def out(*arguments: str) -> str:
-        done = subprocess.run(
-            [sys.executable, "-m", "camac_dra.run", *arguments],
-            cwd=tmp_path,
-            env=process_env(root),
-            capture_output=True,
-            text=True,
-            timeout=TIMEOUT if arguments else MAIN_JOB_TIMEOUT,
-        )
-        assert done.returncode == 0, done.stderr
-        return done.stdout
-
-    shown = out()
-    assert shown.startswith("12 held-out weeks")
-    assert "t CO2" in shown
-    assert (tmp_path / "runs" / "plan_gpu_teams" / "report.html").exists()
-    (comparison,) = tmp_path.glob("runs/*/comparison.json")
-    page = " ".join(comparison.with_name("report.html").read_text().split())
-    for detail in ("720 are enough", "Real: ", "Assumed: "):
-        assert detail in page
-    stored = json.loads(comparison.read_text())
-    rows = {row["name"]: row for row in stored["savings"]["rows"]}
-    assert rows["learning"]["share"] >= 0.88
-    rules = ("cheap_hours", "price_rank")
-    assert rows["learning"]["share"] > max(rows[name]["share"] for name in ("untrained", *rules))
-    assert rows["learning"]["share"] > rows["trained"]["share"] - 0.005, "learning in place does no harm"
-    assert stored["verdict"]["rival"] == "receding_horizon"
-    assert stored["verdict"]["outcome"] in ("tie", "win")
-    assert event_steps(comparison.parent)["evaluation/score"] == [840, 1680]
-    assert rows["learning"]["on_time"] >= 0.999
-    for pattern in ("report.html", "events.out.*", "checkpoints/*", "deployed/learned/iteration_*"):
-        assert list(comparison.parent.glob(pattern))
-    assert "Best policy: runs/mine/" in out("--training.name", "mine", *settings(TINY))
+def test_module_with_options_trains_instead_of_running_the_carbon_job(root: Path, tmp_path: Path) -> None:
+    done = subprocess.run(
+        [sys.executable, "-m", "camac_dra.run", "--training.name", "mine", *settings(TINY)],
+        cwd=tmp_path,
+        env=process_env(root),
+        capture_output=True,
+        text=True,
+        timeout=TIMEOUT,
+    )
+    assert done.returncode == 0, done.stderr
+    assert "Best policy: runs/mine/" in done.stdout
 
 
 @pytest.mark.slow

@@ -23,7 +23,9 @@ RUN = "python -m camac_dra.run"
 ON_CLUSTER = f"--address {HEAD}"
 STEPS = 50  # per fragment
 ENDLESS = (
-    f"--training.fragment_length {STEPS} --training.num_episodes 10000000 --training.evaluation_interval null"
+    f"--training.fragment_length {STEPS} --training.num_episodes 10000000 "
+    "--training.evaluation_interval null "
+    "--training.evaluation_time_limit 0"  # no baselines in the background: these runs never compare
 )
 
 

@@ -14,6 +14,7 @@ from tests.cluster.conftest import available_nodes
 from tests.cluster.depot import REWARD_LOG, STEPS, write_depot
 from tests.cluster.jobs import RUN
 from tests.cluster.nodes import BESIDE_OTHER_TESTS, PROJECT, ROOT, eventually
+from tests.tools.light_ray import WITHOUT_MONITORING
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
@@ -21,7 +22,8 @@ OPTIONS = (
     "--config rllib_configs/test.yaml --num_workers 3 --training.num_episodes 48 "
     "--training.evaluation_time_limit 0 --training.name same"
 )
-PROFILE = "".join(f"export {name}={value}\n" for name, value in BESIDE_OTHER_TESTS.items()) + ". ~/.bashrc\n"
+VARIABLES = BESIDE_OTHER_TESTS | WITHOUT_MONITORING
+PROFILE = "".join(f"export {name}={value}\n" for name, value in VARIABLES.items()) + ". ~/.bashrc\n"
 # The default ports of another user's Ray, held by a child process until the node ends
 HOLD_PORTS = (
     "import os, signal, socket; ports = 6379, 8265, 10001, 10002, 44217, 44227, 52365; "

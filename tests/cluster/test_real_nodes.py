@@ -28,6 +28,7 @@ from tests.cluster.nodes import PROJECT, eventually
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 TINY = "--config test --training.evaluation_time_limit 0"
+LITTLE_LEARNING = {"model": {"hidden_sizes": [8]}, "training": {"num_epochs": 1}}
 SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
 # Creates a marker file on every node that imports it. The pause frees the cores during timeouts.
 REWARD_MODULE = """
@@ -35,7 +36,8 @@ import pathlib, time
 (pathlib.Path.home() / "imported").touch()
 
 def reward(agent_id, allocation, resources):
-    time.sleep(0.0005)
+    if agent_id == "agent_0":
+        time.sleep(0.0015)
     return float(allocation.sum())
 """
 # Allows training on a GPU that Ray counts but torch cannot see.
@@ -64,7 +66,7 @@ def write_custom_problem(cluster):
         "reward_fn": "mine.reward",
         "dynamics": {"kind": "replay", "replay": {"demand": "demand.csv"}},
     }
-    (folder / "mine.json").write_text(json.dumps({"environment": problem}))
+    (folder / "mine.json").write_text(json.dumps({"environment": problem, **LITTLE_LEARNING}))
     return "mine.json"
 
 

@@ -10,8 +10,18 @@ import pytest
 
 from tests.released.opening import WAYS
 
+RLLIB_RUNS = ("runs/rllib", "runs/job_shop", "runs/multi_agent_env", "runs/order_book")
+
+
+def case(folder: Path, name: str, way: str, expected: Any) -> Any:
+    """Return the parameters of one case. Resumed runs of RLlib share the tests' Ray."""
+    needs_ray = name in RLLIB_RUNS and way in ("resumed", "rewarded_on")
+    marks = [pytest.mark.ray] if needs_ray else []
+    return pytest.param(folder / name, way, expected, id=f"{folder.name}: {name} {way}", marks=marks)
+
+
 CASES = [
-    pytest.param(file.parent / name, way, value, id=f"{file.parent.name}: {name} {way}")
+    case(file.parent, name, way, value)
     for file in sorted(Path(__file__).parent.glob("*/expected.json"))
     for way, found in json.loads(file.read_text()).items()
     for name, value in found.items()
@@ -33,7 +43,11 @@ def close(value: Any) -> Any:
 
 
 @pytest.mark.parametrize(("path", "way", "expected"), CASES)
-def test_it_gives_what_it_gave_then(path: Path, way: str, expected: Any) -> None:
+def test_it_gives_what_it_gave_then(
+    path: Path, way: str, expected: Any, request: pytest.FixtureRequest
+) -> None:
+    if request.node.get_closest_marker("ray"):
+        request.getfixturevalue("ray_cluster")
     found = WAYS[way](path)
     if way in ("evaluated", "played") and "untrained" not in expected:
         del found["untrained"]  # a row that the release did not have

@@ -1,27 +1,22 @@
-"""A short pass through the carbon job: plan, train, deploy on Ray with learning, and compare."""
+"""The command without arguments: plan, train, deploy on Ray with learning, and compare."""
 
 from __future__ import annotations
 
 import html
 import json
 import re
+import sys
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from camac_dra.apps.carbon.cli import main_job
-from camac_dra.utils.config.config_loader import build_config
-
-FOUR_DAYS = {
-    "training.num_episodes": 2,
-    "environment.max_episode_length": 48,
-    "environment.dynamics.options.evaluation.days": 4,
-    "environment.dynamics.options.evaluation.episode_length": 96,
-}
+from camac_dra.run import command
+from tests.training.small_runs import event_steps
 
 
-def test_main_job_trains_deploys_and_compares(
+@pytest.mark.timeout(1200)  # it shares the cores with other tests
+def test_command_without_arguments_plans_trains_deploys_and_compares(
     ray_cluster: Any,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -29,30 +24,59 @@ def test_main_job_trains_deploys_and_compares(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(main_job, "build_config", lambda name: build_config(name, FOUR_DAYS))
-    assert main_job.run_main_job() == 0
+    monkeypatch.setattr(sys, "argv", ["camac-dra"])
+    monkeypatch.setattr(sys, "path", sys.path.copy())  # the command adds its folder
+    # The tests' Ray claims four cores, and each further process adds messages to every decision.
+    monkeypatch.setattr("camac_dra.deployment.runtime.loop.usable_cores", lambda: 2)
+    assert command() == 0
     result, progress = capsys.readouterr()
-    (comparison,) = tmp_path.glob("runs/*/comparison.json")
-    report = comparison.with_name("report.html")
-    assert re.search(
-        r"^4 held-out days .*\(learning\).*Verdict: .*Report: .*Next, .* init ", result, re.DOTALL
-    )
-    assert f" {report.relative_to(tmp_path)}\n" in result
-    assert not re.search(r"reward|Jain|\bseed\b|Assumed", result + progress + caplog.text, re.IGNORECASE)
-    page = " ".join(html.unescape(re.sub("<.*?>", "", report.read_text())).split())
+    (comparison,) = Path("runs").glob("*/comparison.json")
+    run = comparison.parent
+    stored = json.loads(comparison.read_text())
+    check_screen(result, progress + caplog.text, run)
+    check_report(run, stored)
+    check_results(stored)
+    check_files(run)
+
+
+def check_screen(result: str, progress: str, run: Path) -> None:
+    assert re.search(r"(?s)^12 held-out weeks .*\(learning\).*Verdict: .*Report: .*Next, .* init ", result)
+    assert "t CO2" in result
+    assert f" {run / 'report.html'}\n" in result
+    assert not re.search(r"reward|Jain|\bseed\b|Assumed", result + progress, re.IGNORECASE)
+
+
+def check_report(run: Path, stored: dict[str, Any]) -> None:
+    page = " ".join(html.unescape(re.sub("<.*?>", "", (run / "report.html").read_text())).split())
     for detail in (
-        "made 96 decisions",
+        "made 2,016 decisions",
         "over capacity 0 times",
         "Jain's index",
+        "Real: ",
         "Assumed: ",
         "720 are enough",
     ):
         assert detail in page
-    stored = json.loads(comparison.read_text())
-    assert [row["name"] for row in stored["rows"][:3]] == ["trained", "learning", "untrained"]
-    shares = {row["name"]: row["share"] for row in stored["savings"]["rows"]}
-    assert {"untrained", "trained", "learning", "price_rank"} <= shares.keys()
-    assert (comparison.parent / f"best_rule_{stored['verdict']['rival']}").is_dir()
+    (trained,) = (row["share"] for row in stored["savings"]["rows"] if row["name"] == "trained")
     (informed,) = re.findall(r"Hypothetical: .*? \(([\d.]+) %", page)
-    assert 100 * shares["trained"] + 0.1 < float(informed) <= 100
-    assert (comparison.parent / "deployed" / "learned").is_dir()
+    assert 100 * trained + 0.1 < float(informed) <= 100
+
+
+def check_results(stored: dict[str, Any]) -> None:
+    assert [row["name"] for row in stored["rows"][:3]] == ["trained", "learning", "untrained"]
+    rows = {row["name"]: row for row in stored["savings"]["rows"]}
+    assert rows["learning"]["share"] >= 0.88
+    rules = ("cheap_hours", "price_rank")
+    assert rows["learning"]["share"] > max(rows[name]["share"] for name in ("untrained", *rules))
+    assert rows["learning"]["share"] > rows["trained"]["share"] - 0.005, "learning in place does no harm"
+    assert rows["learning"]["on_time"] >= 0.999
+    assert stored["verdict"]["rival"] == "receding_horizon"
+    assert stored["verdict"]["outcome"] in ("tie", "win")
+
+
+def check_files(run: Path) -> None:
+    assert Path("runs/plan_gpu_teams/report.html").exists()
+    assert event_steps(run)["evaluation/score"] == [840, 1680]
+    assert (run / "best_rule_receding_horizon").is_dir()
+    for pattern in ("events.out.*", "checkpoints/*", "deployed/learned/iteration_*"):
+        assert list(run.glob(pattern))
