@@ -6,7 +6,8 @@ import sys
 import warnings
 from collections.abc import Callable
 from importlib import import_module
-from types import ModuleType
+from importlib.machinery import ModuleSpec
+from importlib.util import module_from_spec
 from typing import Any, TypeVar
 
 _Class = TypeVar("_Class", bound=type)
@@ -115,7 +116,7 @@ def keep_importable(module: str) -> None:
 
     `MOVED` lists the names that the stub provides.
     """
-    old = ModuleType(module)
+    old = module_from_spec(ModuleSpec(module, loader=None))
     vars(old).update(__all__=moved_names(module), __getattr__=moved_from(module))
     sys.modules[module] = old
     package, _, name = module.rpartition(".")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import pickle
 import runpy
 import subprocess
@@ -96,3 +97,9 @@ def test_old_precompile_commands_still_compile(command: str, function: str) -> N
     with mock.patch(function) as compilation:
         runpy.run_module(command, run_name="__main__")
     compilation.assert_called_once_with()
+
+
+def test_old_module_has_a_specification() -> None:
+    name = "camac_dra.deployment.running_shop"
+    importlib.import_module(name)
+    assert importlib.util.find_spec(name).name == name
