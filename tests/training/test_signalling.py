@@ -15,7 +15,8 @@ from camac_dra.training.algorithm import build_algorithm
 from tests.training.small_algorithms import config_of
 
 COLOURS = 4
-ITERATIONS = 17  # three of three seeds converge within 11; the rest is a margin for floating-point rounding
+ITERATIONS = 25  # enough for 30 of 30 seeds, so floating-point rounding does not matter
+STEPS = 320  # per iteration
 AGENTS = 3  # agent i must name the colour of agent i + 1; messages from agent i - 1 are a distractor
 
 
@@ -89,13 +90,15 @@ def policy() -> JointPolicy:
         "num_heads": 2,
         "hidden_sizes": [32],
         "num_envs": 32,
-        "batch_size": 320,
+        "batch_size": STEPS,
         "num_epochs": 4,
         "learning_rate": 8e-3,
+        "learning_rate_schedule": "linear",  # at a constant rate, the learned policy oscillates
+        "entropy_coeff": 0.1,  # with less, two colours can end up with the same message
         "gamma": 0.0,
         "seed": 1,
     }
-    algorithm = build_algorithm(config_of("communication", **settings), Signalling)
+    algorithm = build_algorithm(config_of("communication", ITERATIONS * STEPS, **settings), Signalling)
     for _ in range(ITERATIONS):
         algorithm.train()
     algorithm.stop()
