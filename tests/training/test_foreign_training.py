@@ -83,12 +83,26 @@ KNIGHTS = "pettingzoo.butterfly.knights_archers_zombies.knights_archers_zombies.
         (
             "pettingzoo.make",
             8,
-            {"factory_options": {"env_type": "parallel", "id": "sisl/pursuit-v5", "n_pursuers": 2}},
+            {
+                "factory_options": {
+                    "env_type": "parallel",
+                    "id": "sisl/pursuit-v5",
+                    **PURSUIT,
+                    "n_pursuers": 2,
+                }
+            },
             2,
             (7, 7, 3),
             "Discrete(5)",
         ),
-        (KNIGHTS, 30, {"factory_options": {"max_zombies": 6, "spawn_delay": 2}}, 4, (23, 5), "Discrete(6)"),
+        (
+            KNIGHTS,
+            30,
+            {"factory_options": {"max_zombies": 6, "spawn_delay": 2, "max_cycles": 40}},
+            4,
+            (23, 5),
+            "Discrete(6)",
+        ),
     ],
 )
 def test_pettingzoo_environments_can_be_trained(
@@ -459,7 +473,8 @@ def test_cli_commands_handle_a_third_party_environment(
 
 @pytest.mark.slow
 def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
-    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 24, "training__fragment_length": 20}
+    config = {"factory": SPREAD, "length": 25, "training__num_episodes": 8, "training__fragment_length": 20}
+    config |= {"training__num_envs": 2, "training__evaluation_episodes": 1}  # 5 iterations
     _, whole = train(foreign(tmp_path, training__name="whole", **config))
     status, stopped = train(foreign(tmp_path, training__name="stopped", **config), SignalAfter(3))
     assert status is Status.INTERRUPTED

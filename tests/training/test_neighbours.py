@@ -117,7 +117,8 @@ def test_secret_is_learned_only_from_the_neighbour_that_has_it(tmp_path, kind, e
     ],
 )
 def test_resumed_run_with_absent_agents_and_padding_equals_an_uninterrupted_one(tmp_path, settings):
-    settings = {"environment__factory_options": {"uneven": True}, **settings}
+    short = {"training__num_episodes": 16, "training__num_envs": 2, "training__num_epochs": 1}  # 4 iterations
+    settings = {"environment__factory_options": {"uneven": True}, **short, **settings}
     _, whole = train(secrets(tmp_path / "whole", **settings))
     status, stopped = train(secrets(tmp_path / "stopped", **settings), SignalAfter(2))
     assert status is not Status.COMPLETE

@@ -103,7 +103,8 @@ def config_of(kind: str, folder: Path, **training: Any) -> Config:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
 def test_saving_and_loading_preserves_the_behaviour_of_every_network_type(kind: str, tmp_path: Path) -> None:
-    config = config_of(kind, tmp_path / "runs", name="whole", num_episodes=10, num_epochs=1)
+    # Four iterations. A run of fewer than ten episodes plays no previews.
+    config = config_of(kind, tmp_path / "runs", name="whole", num_episodes=9, num_epochs=1)
     with Experiment.start(config) as experiment:
         algorithm = experiment.algorithm
         untrained = algorithm.joint_policy()

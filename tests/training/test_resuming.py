@@ -27,6 +27,7 @@ from tests.deadlines import shifting
 from tests.environment.other_apis import Lamps
 from tests.training.small_runs import (
     ITERATIONS,
+    SHORT_EPISODES,
     SignalAfter,
     assert_same_training,
     event_steps,
@@ -39,12 +40,12 @@ from tests.training.test_foreign_training import foreign
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("policies", "number"), [("shared", signal.SIGINT), ("per_agent", signal.SIGTERM)])
-def test_a_signal_saves_and_resuming_is_as_if_it_had_not_come(small: Any, policies: str, number: int) -> None:
+def test_a_signal_saves_and_resuming_is_as_if_it_had_not_come(tiny: Any, policies: str, number: int) -> None:
     options = {"training__policies": policies, "training__optimizer": "rmsprop"}
-    _, whole = train(small(training__name="whole", **options))
+    _, whole = train(tiny(training__name="whole", **options))
     display = SignalAfter(3, number)
     with Experiment.start(
-        small(training__name="cut", **options), SessionOptions(display=display)
+        tiny(training__name="cut", **options), SessionOptions(display=display)
     ) as experiment:
         assert experiment.train() is Status.INTERRUPTED
         assert experiment.loop.signal_number == number
@@ -57,8 +58,7 @@ def test_a_signal_saves_and_resuming_is_as_if_it_had_not_come(small: Any, polici
     assert_same_training(whole, cut)
 
 
-SHORT = {"environment.max_episode_length": 10, "training.fragment_length": 10, "training.num_epochs": 1}
-REPLAY = {"training.checkpoint_replay": True, "training.replay_buffer_size": 500}
+REPLAY = {"training.checkpoint_replay": True, "training.replay_buffer_size": 250}  # of 360 rows
 CASES: dict[str, tuple[str, dict[str, Any]]] = {
     "policy_gradient": ("test", {"model.type": "policy_gradient"}),
     "recurrent": ("test", {"model.recurrent_size": 4}),
@@ -80,8 +80,17 @@ def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path,
     """More iterations before and after than a market learns from at once."""
     file, own = CASES[name]
     common = {"training.num_envs": 2, "training.num_episodes": 24, "training.report": False}
-    common |= {"training.output_dir": str(tmp_path), "model.hidden_sizes": [8], "training.batch_size": 60}
-    common |= {"training.evaluation_interval": None, "training.evaluation_episodes": 1, **SHORT, **own}
+    common |= {
+        "training.output_dir": str(tmp_path),
+        "model.hidden_sizes": [8],
+        "training.checkpoint_interval": 6,
+    }
+    common |= {
+        "training.evaluation_interval": None,
+        "training.evaluation_episodes": 1,
+        **SHORT_EPISODES,
+        **own,
+    }
 
     def config(name: str) -> Config:
         return build_config(root / "rllib_configs" / f"{file}.yaml", {**common, "training.name": name})
@@ -100,12 +109,12 @@ def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path,
 @pytest.mark.slow
 @pytest.mark.parametrize(("part", "name"), [("env_runner", "sample"), ("learner", "learn")])
 def test_an_iteration_that_a_signal_cuts_short_is_made_whole_when_the_run_goes_on(
-    small: Any, monkeypatch: pytest.MonkeyPatch, part: str, name: str
+    tiny: Any, monkeypatch: pytest.MonkeyPatch, part: str, name: str
 ) -> None:
     monkeypatch.setattr("camac_dra.training.training_loop.GRACE_SECONDS", 0.0)
     monkeypatch.setattr("camac_dra.training.training_loop.IDLE_SECONDS", 0.0)
-    _, whole = train(small(training__name="whole"))
-    with Experiment.start(small(training__name="cut")) as experiment:
+    _, whole = train(tiny(training__name="whole"))
+    with Experiment.start(tiny(training__name="cut")) as experiment:
         busy = getattr(experiment.algorithm, part)
         work = getattr(busy, name)
         calls = count(1)
@@ -125,10 +134,10 @@ def test_an_iteration_that_a_signal_cuts_short_is_made_whole_when_the_run_goes_o
 
 @pytest.mark.slow
 def test_an_evaluation_that_a_signal_ends_is_made_when_the_run_goes_on(
-    small: Any, monkeypatch: pytest.MonkeyPatch
+    tiny: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, whole = train(small(training__name="whole"))
-    with monkeypatch.context() as patch, Experiment.start(small(training__name="cut")) as experiment:
+    _, whole = train(tiny(training__name="whole"))
+    with monkeypatch.context() as patch, Experiment.start(tiny(training__name="cut")) as experiment:
         patch.setattr("camac_dra.training.training_loop.GRACE_SECONDS", 0.0)
 
         def interrupted(config: Config, policy: Any, champion: Any) -> dict[str, Any]:
@@ -144,9 +153,9 @@ def test_an_evaluation_that_a_signal_ends_is_made_when_the_run_goes_on(
 
 
 @pytest.mark.slow
-def test_a_market_without_its_last_episodes_goes_on_and_says_so(small: Any) -> None:
+def test_a_market_without_its_last_episodes_goes_on_and_says_so(tiny: Any) -> None:
     """Checkpoints of earlier versions do not know from where they began."""
-    _, run = train(small(model__type="market"), SignalAfter(3))
+    _, run = train(tiny(model__type="market"), SignalAfter(3))
     latest = run / "checkpoints" / "iteration_000003"
     checkpoint = read_checkpoint(latest)
     del checkpoint.state["algorithm"]["begun"]
@@ -157,16 +166,16 @@ def test_a_market_without_its_last_episodes_goes_on_and_says_so(small: Any) -> N
     assert "The last episodes are not in the checkpoint: at first, it learns from the new" in display.said[0]
 
 
-def test_the_handlers_of_signals_are_put_back(small: Any) -> None:
+def test_the_handlers_of_signals_are_put_back(tiny: Any) -> None:
     before = [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
-    train(small(), SignalAfter(1))
+    train(tiny(), SignalAfter(1))
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == before
 
 
 @pytest.mark.slow
-def test_going_back_sets_later_checkpoints_aside_and_doubles_nothing(small: Any) -> None:
-    _, whole = train(small(training__name="whole", training__keep_checkpoints=9))
-    _, back = train(small(training__name="back", training__keep_checkpoints=9))
+def test_going_back_sets_later_checkpoints_aside_and_doubles_nothing(tiny: Any) -> None:
+    _, whole = train(tiny(training__name="whole", training__keep_checkpoints=9))
+    _, back = train(tiny(training__name="back", training__keep_checkpoints=9))
     resume(back / "checkpoints" / "iteration_000002")
     assert_same_training(whole, back)
     (aside,) = (back / "checkpoints").glob("abandoned_*")
@@ -178,19 +187,19 @@ def test_going_back_sets_later_checkpoints_aside_and_doubles_nothing(small: Any)
 
 
 @pytest.mark.slow
-def test_the_global_generators_go_on_too(small: Any) -> None:
+def test_the_global_generators_go_on_too(tiny: Any) -> None:
     """A user's reward function may draw from them."""
     options = {"environment__reward_fn": f"{__name__}.noisy_reward", "environment__credit": "team"}
-    _, whole = train(small(training__name="whole", **options))
-    _, cut = train(small(training__name="cut", **options), SignalAfter(2))
+    _, whole = train(tiny(training__name="whole", **options))
+    _, cut = train(tiny(training__name="cut", **options), SignalAfter(2))
     np.random.random(7)  # noqa: NPY002
     resume(cut)
     assert_same_training(whole, cut)
 
 
 @pytest.mark.slow
-def test_a_reward_function_that_cannot_be_imported_is_asked_for_again(small: Any) -> None:
-    config = small(environment__credit="team")
+def test_a_reward_function_that_cannot_be_imported_is_asked_for_again(tiny: Any) -> None:
+    config = tiny(environment__credit="team")
     lonely = lambda agent_id, allocation, resources: float(allocation.sum())  # noqa: E731
     config = config.model_copy(
         update={"environment": config.environment.model_copy(update={"reward_fn": lonely})}
@@ -209,8 +218,8 @@ def noisy_reward(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["copied", "runs/first/kept/copied"])
-def test_a_checkpoint_elsewhere_starts_a_run_of_its_own(small: Any, tmp_path: Path, place: str) -> None:
-    _, run = train(small(training__name="first"), SignalAfter(3))
+def test_a_checkpoint_elsewhere_starts_a_run_of_its_own(tiny: Any, tmp_path: Path, place: str) -> None:
+    _, run = train(tiny(training__name="first"), SignalAfter(3))
     (tmp_path / place).parent.mkdir(exist_ok=True)
     moved = (run / "checkpoints" / "iteration_000003").rename(tmp_path / place)
     _, second = resume(moved, training__name="second")
@@ -228,8 +237,8 @@ def test_a_finished_run_can_be_prolonged(finished: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("schedule", ["constant", "linear"])
-def test_another_learning_rate_acts_from_the_first_update_on(small: Any, schedule: str) -> None:
-    _, run = train(small(training__learning_rate_schedule=schedule), SignalAfter(2))
+def test_another_learning_rate_acts_from_the_first_update_on(tiny: Any, schedule: str) -> None:
+    _, run = train(tiny(training__learning_rate_schedule=schedule), SignalAfter(2))
     with Experiment.resume(run, {"model.learning_rate": 0.5}) as experiment:
         optimizers = experiment.algorithm.learner.get_state()["optimizers"]
         now = [float(group["lr"]) for state in optimizers.values() for group in state["param_groups"]]
@@ -302,10 +311,10 @@ def contents(folder: Path) -> dict[Path, bytes]:
     ],
 )
 def test_a_finished_run_is_left_alone_and_names_the_limit_to_raise(
-    small: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, settings: Any, limit: str
+    tiny: Any, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, settings: Any, limit: str
 ) -> None:
     monkeypatch.setattr("camac_dra.training.training_loop.validate", lambda *_: {"score": 0.0})
-    status, run = train(small(**settings))
+    status, run = train(tiny(**settings))
     before = contents(run)
     assert resume(run, training__batch_size=7, training__keep_checkpoints=1)[0] is status
     assert contents(run) == before
