@@ -41,7 +41,7 @@ def command(*words):
     return " ".join(output.getvalue().split())
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture(scope="session")  # the smoke tests run long before the others of this module
 def trained(ray_session, tmp_path_factory):
     folder = tmp_path_factory.mktemp("job_shop")
     shops = (f"{OPTIONS}.shapes", "[[6,4],[5,5]]", "--training.num_episodes", 320)

@@ -108,7 +108,8 @@ def test_each_way_to_reach_a_private_name_is_noticed(source: str) -> None:
 
 
 IMPORTS_EVERY_MODULE = """
-import importlib, json, pkgutil, sys
+import gc, importlib, json, multiprocessing, os, pkgutil, sys
+gc.disable()  # importing leaves little garbage, but triggers many collections
 def is_ray(name):
     return name.partition(".")[0] == "ray"
 def attributes():
@@ -119,23 +120,32 @@ def attributes():
             if issubclass(type(value), type) and value.__module__ == name:
                 found.update({f"{name}.{key}.{member}": each for member, each in vars(value).items()})
     return found
-for name in sys.argv[1:]:
+def import_package():
+    import camac_dra
+    for module in pkgutil.walk_packages(camac_dra.__path__, "camac_dra."):
+        importlib.import_module(module.name)
+    return list(filter(is_ray, sys.modules))
+import networkx, numba, pandas, torch  # once, for both processes
+with multiprocessing.get_context("fork").Pool(1) as pool:
+    modules = pool.apply(import_package)
+for name in modules:
     importlib.import_module(name)
+assert "camac_dra" not in sys.modules
 before = attributes()
-import camac_dra
-for module in pkgutil.walk_packages(camac_dra.__path__, "camac_dra."):
-    importlib.import_module(module.name)
+import_package()
 after = attributes()
 changed = [name for name in before | after if before.get(name, ...) is not after.get(name, ...)]
-print(json.dumps([list(filter(is_ray, sys.modules)), changed]))
+print(json.dumps([modules, changed]), flush=True)
+os._exit(0)  # unloading the libraries would take a second
 """
 
 
 @pytest.mark.slow
 def test_importing_the_package_changes_no_attribute_of_ray() -> None:
-    modules, _ = run(IMPORTS_EVERY_MODULE)  # the second run imports these before the package
+    """A child process finds the modules of Ray that the package needs, so that they can be imported first."""
+    modules, changed = run(IMPORTS_EVERY_MODULE)
     assert "ray._private.worker" in modules
-    assert run(IMPORTS_EVERY_MODULE, *modules)[1] == []
+    assert changed == []
 
 
 RECEIVES_A_BUS = """

@@ -12,11 +12,8 @@ from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 
-import numpy as np
 import pytest
 import torch
-from gymnasium import spaces
-from pettingzoo import ParallelEnv
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from camac_dra.deployment.runtime.chaos import ChaosSpec
@@ -37,58 +34,17 @@ from camac_dra.training.global_generators import preserved_global_generators
 from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils import FileHandler
 from camac_dra.utils.errors import CapabilityError, PlantError
+from tests.deployment.shifts import Shifts
 from tests.training.test_foreign_training import foreign
 
-SHIFTS = f"{__name__}.Shifts"
+SIMULATOR = "tests.deployment.shifts"
+SHIFTS = f"{SIMULATOR}.Shifts"
+COUNTING = f"{SIMULATOR}.counting"
 OTHERS = "tests.training.foreign_environments"
 LENGTH = 12
 SEED = 7
 CALLS = []  # of a `Workshop`: the method, and the thread that called it
 RELEASED = threading.Event()
-
-
-class Shifts(ParallelEnv):
-    """Four agents earn their action times a random number. ``c`` leaves and returns, and ``d`` joins late.
-
-    Discrete actions start at 1, and one of them is masked. The noise comes from NumPy's global generator.
-    """
-
-    possible_agents = ("a", "b", "c", "d")
-
-    def __init__(self, continuous=False, gain=1.0):
-        self.continuous = continuous
-        self.gain = gain
-
-    def observation_space(self, agent):
-        return spaces.Box(-1, 1, (3,))
-
-    def action_space(self, agent):
-        return spaces.Box(0.5, 2.0, (2,)) if self.continuous else spaces.Discrete(4, start=1)
-
-    def reset(self, seed=None, options=None):
-        self.time = 0
-        return self._observe()
-
-    def step(self, actions):
-        assert set(actions) == set(self.agents)
-        for agent, action in actions.items():
-            assert self.action_space(agent).contains(action)
-            assert self.continuous or self.masks[agent][action - 1]
-        rewards = {
-            agent: self.gain * float(np.sum(actions[agent]) * self.seen[agent][0]) for agent in actions
-        }
-        self.time += 1
-        observations, infos = self._observe()
-        return observations, rewards, {}, {}, infos
-
-    def _observe(self):
-        self.agents = ["a", "b", *"c" * (self.time % 6 < 4), *"d" * (self.time >= 2)]
-        self.seen = {agent: np.random.uniform(-1, 1, 3).astype(np.float32) for agent in self.agents}  # noqa: NPY002
-        self.masks = {agent: np.arange(4) != self.time % 4 for agent in self.agents}
-        infos = {agent: {"gain": self.gain} for agent in self.agents}
-        for agent in () if self.continuous else self.agents:
-            infos[agent]["action_mask"] = self.masks[agent]
-        return self.seen, infos
 
 
 class Workshop(Shifts):
@@ -112,32 +68,6 @@ class Workshop(Shifts):
 
     def close(self):
         CALLS.append(("close", threading.current_thread()))
-
-
-def counting(env, observations):
-    """A baseline with state. It chooses the action after the masked one only if it has seen every step."""
-    env.calls = 1 + getattr(env, "calls", 0)
-    return dict.fromkeys(observations, 1 + env.calls % 4)
-
-
-def raising(env, observations):
-    raise KeyError("sensor")
-
-
-def masked(env, observations):
-    return dict.fromkeys(observations, 1 + env.time % 4)
-
-
-def outside(env, observations):
-    return dict.fromkeys(observations, 9)
-
-
-def forgetful(env, observations):
-    return {}
-
-
-def no_dict(env, observations):
-    return [1, 2]
 
 
 class ThreadFleet(Fleet):
@@ -281,7 +211,7 @@ def test_later_episodes_are_those_of_an_evaluation(case, continuous, tmp_path):
     ],
 )
 def test_a_late_agent_gets_the_first_baseline_or_the_lowest_valid_action(baseline, problem, tmp_path):
-    baselines = [f"{__name__}.{baseline}", f"{OTHERS}.tells_the_truth"] if baseline else []
+    baselines = [f"{SIMULATOR}.{baseline}", f"{OTHERS}.tells_the_truth"] if baseline else []
     config = make_config(environment__baselines=baselines)
     with deployed(config, make_policy(config), tmp_path) as deployment:
         deployment.run(3)
@@ -327,7 +257,7 @@ def test_a_baseline_of_vmas_returns_batches(tmp_path):
 
 @pytest.mark.slow
 def test_a_baseline_keeps_its_state_in_the_simulators_own_process(tmp_path):
-    config = make_config(environment__baselines=[f"{__name__}.counting"])
+    config = make_config(environment__baselines=[COUNTING])
     policy = make_policy(config)
     with deployed(config.with_value("environment.own_process", True), policy, tmp_path) as deployment:
         deployment.run(3)
@@ -438,7 +368,7 @@ def train(folder, *arguments):
     settings = {
         "environment.factory": SHIFTS,
         "environment.max_episode_length": LENGTH,
-        "environment.baselines": f"[{__name__}.counting]",
+        "environment.baselines": f"[{COUNTING}]",
         "environment.metrics": "{gain: last}",
         "environment.test_options": "{gain: 2}",
         "environment.competitive": False,
@@ -499,7 +429,7 @@ def test_a_run_of_rllibs_trainer_is_deployed_after_training(tmp_path, capsys):
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_the_episode_finishes_if_a_process_is_killed_and_the_agents_return(tmp_path):
-    config = make_config(environment__baselines=[f"{__name__}.counting"], **PARITY["communication"][2])
+    config = make_config(environment__baselines=[COUNTING], **PARITY["communication"][2])
     policy = make_policy(config)
     with deployed(config, policy, tmp_path, kind=ThirdPartyDeployment, agents_per_actor=2) as deployment:
         deployment.run(3)

@@ -205,7 +205,7 @@ def test_checkpoint_gives_continuous_actions_in_the_environments_range(
     mean = algorithm.get_module("p1").forward_inference({"obs": observation})["action_dist_inputs"][0, 0]
     action = load_policy(tmp_path / "saved").act(observation[0].numpy(), 1)
     assert action == pytest.approx([2.0 * mean.item()], abs=1e-5)
-    assert evaluate(tmp_path / "saved") == 0
+    assert evaluate(tmp_path / "saved", "--environment.max_episode_length", "6") == 0
 
 
 def test_flattened_observations_are_saved(build: Build, tmp_path: Path) -> None:
