@@ -28,11 +28,13 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from tests.bytecode_cache import reuse_bytecode
 from tests.stack_cache import skip_module_searches
 from tests.tools import forked_worker, light_ray, minimal_agent
 
 ROOT = Path(__file__).resolve().parent.parent
 LIBRARIES = (
+    "aiohttp.web",
     "filelock",
     "fsspec",
     "google.protobuf.json_format",
@@ -124,6 +126,8 @@ def serve(listener: socket.socket, modules: Sequence[str]) -> None:
     atexit.register(os._exit, 0)  # runs last; unloading the libraries would take each worker a second
     skip_module_searches()
     _preload([name for name in modules if name not in RAY_MODULES])
+    if "camac_dra" not in sys.modules:
+        reuse_bytecode(ROOT / "camac_dra")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the workers
     print("ready", flush=True)
     while sys.stdin not in select.select([listener, sys.stdin], [], [])[0]:

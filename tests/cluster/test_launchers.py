@@ -13,7 +13,7 @@ import yaml
 from tests.cluster.conftest import available_nodes
 from tests.cluster.depot import REWARD_LOG, STEPS, write_depot
 from tests.cluster.jobs import RUN
-from tests.cluster.nodes import BESIDE_OTHER_TESTS, PROJECT, ROOT, eventually
+from tests.cluster.nodes import BESIDE_OTHER_TESTS, FORK_SERVER, PROJECT, ROOT, eventually
 from tests.tools.light_ray import WITHOUT_MONITORING
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
@@ -22,7 +22,7 @@ OPTIONS = (
     "--config rllib_configs/test.yaml --num_workers 3 --training.num_episodes 48 "
     "--training.evaluation_time_limit 0 --training.name same"
 )
-VARIABLES = BESIDE_OTHER_TESTS | WITHOUT_MONITORING
+VARIABLES = BESIDE_OTHER_TESTS | WITHOUT_MONITORING | {"RAY_START_HOOK": "light_ray.fork_workers"}
 PROFILE = "".join(f"export {name}={value}\n" for name, value in VARIABLES.items()) + ". ~/.bashrc\n"
 # The default ports of another user's Ray, held by a child process until the node ends
 HOLD_PORTS = (
@@ -60,7 +60,7 @@ def launched(library_server, needs):
         config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
         # The nodes cannot reach a registry, so link this virtual environment instead of `make install`.
         # Ray's workers read .bashrc too, so it must keep the import path that Ray gives them.
-        path = f"export PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}/root/{PROJECT}"
+        path = f"export PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}/root/{PROJECT}:/{FORK_SERVER}"
         link = f"ln -sfn {sys.prefix} ~/{PROJECT}/.venv; echo '{path}' >> ~/.bashrc"
         config["setup_commands"] = [link if "make" in line else line for line in config["setup_commands"]]
         file.write_text(yaml.safe_dump(config))
@@ -85,7 +85,8 @@ def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(launched
 
     shutil.rmtree(launched.home(2) / "runs")
     job = "ray job submit --address http://127.0.0.1:8265 --working-dir . --"
-    assert "Results:     n2:/root/runs/same" in succeed(launched, 2, f"{job} {RUN} {OPTIONS}")
+    with launched.new_interpreters(2), launched.new_interpreters(3):  # as on a user's machines
+        assert "Results:     n2:/root/runs/same" in succeed(launched, 2, f"{job} {RUN} {OPTIONS}")
     assert episode_rewards(launched.home(2) / "runs" / "same") == local_rewards
 
 

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 from unittest.mock import patch
 
 WITHOUT_MONITORING = {
@@ -45,6 +46,12 @@ def light_ray(folder: Path, *, metrics: bool = False) -> Iterator[None]:
         patch.object(services, "_build_python_executable_command_memory_profileable", interpreter),
     ):
         yield
+
+
+def fork_workers(parameters: Any, is_head: bool) -> None:
+    """Make a launcher's ``ray start`` fork its workers, as its ``RAY_START_HOOK``. The dashboard stays."""
+    client = Path(__file__).with_name("forked_worker.py")
+    parameters.update(setup_worker_path=str(client), include_log_monitor=False, ray_client_server_port=None)
 
 
 def main() -> None:

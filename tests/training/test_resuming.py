@@ -79,13 +79,13 @@ CASES: dict[str, tuple[str, dict[str, Any]]] = {
 def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path, tmp_path: Path) -> None:
     """More iterations before and after than a market learns from at once."""
     file, own = CASES[name]
-    common = {"training.num_envs": 2, "training.num_episodes": 24, "training.report": False}
-    common |= {
-        "training.output_dir": str(tmp_path),
+    common = {
         "model.hidden_sizes": [8],
+        "training.num_envs": 2,
+        "training.num_episodes": 24,
+        "training.report": False,
+        "training.output_dir": str(tmp_path),
         "training.checkpoint_interval": 6,
-    }
-    common |= {
         "training.evaluation_interval": None,
         "training.evaluation_episodes": 1,
         **SHORT_EPISODES,
