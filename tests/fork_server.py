@@ -23,7 +23,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -142,7 +142,8 @@ def serve(listener: socket.socket, modules: Sequence[str]) -> None:
                 if os.fork() == 0:
                     listener.close()
                     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-                    _enter_node(descriptors[STREAMS:], request["folder"])
+                    reports = connection if request["argv"][0] == "-m" else None
+                    _enter_node(descriptors[STREAMS:], request["folder"], reports)
                     os.chdir(request["working_directory"] or ".")
                     _end_with_client(connection)
                     _run_script(descriptors[:STREAMS], request["argv"], request["environ"])
@@ -175,8 +176,11 @@ def _preload_ray(environ: dict[str, str]) -> None:
         _preload(RAY_MODULES)
 
 
-def _enter_node(namespaces: Sequence[int], folder: str) -> None:
-    """Continue in the client's namespaces and working folder, if it runs on a node."""
+def _enter_node(namespaces: Sequence[int], folder: str, reports: socket.socket | None) -> None:
+    """Continue in the client's namespaces and working folder, if it runs on a node.
+
+    ``reports`` receives a line with the process id on that node, and later one with the exit code.
+    """
     if os.path.samefile(namespaces[0], f"/proc/self/ns/{forked_worker.NAMESPACES[0]}"):
         return
     libc = ctypes.CDLL(None, use_errno=True)  # Python 3.11 lacks os.setns
@@ -185,8 +189,13 @@ def _enter_node(namespaces: Sequence[int], folder: str) -> None:
             raise OSError(ctypes.get_errno(), "cannot enter the node")
     os.chdir(folder)
     if os.fork() != 0:  # only children join the node's processes
-        os.wait()
+        _, status = os.wait()
+        if reports:
+            with suppress(OSError):  # the client died with its node
+                reports.sendall(b"%d\n" % os.waitstatus_to_exitcode(status))
         os._exit(0)
+    if reports:
+        reports.sendall(b"%d\n" % os.getpid())
 
 
 def _end_with_client(connection: socket.socket) -> None:
@@ -199,7 +208,7 @@ def _end_with_client(connection: socket.socket) -> None:
 
 
 def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]) -> None:
-    """Give a forked process the state of a new one, and run Ray's script in it."""
+    """Give a forked process the state of a new one, and run Ray's script or a driver's module in it."""
     import numpy as np
     import torch
 
@@ -213,8 +222,14 @@ def _run_script(streams: Sequence[int], argv: list[str], environ: dict[str, str]
     os.environ.clear()
     os.environ.update(environ)
     sys.path[:0] = map(os.path.abspath, filter(None, environ.get("PYTHONPATH", "").split(os.pathsep)))
-    sys.argv = argv
-    runpy.run_path(argv[0], run_name="__main__")
+    if argv[0] == "-m":
+        atexit.unregister(os._exit)  # tests read a driver's exit code and last words
+        sys.path.insert(0, os.getcwd())
+        sys.argv = argv[1:]
+        runpy.run_module(argv[1], run_name="__main__", alter_sys=True)
+    else:
+        sys.argv = argv
+        runpy.run_path(argv[0], run_name="__main__")
 
 
 if __name__ == "__main__":

@@ -16,10 +16,10 @@ from tensorboard.backend.event_processing.event_file_loader import LegacyEventFi
 
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
-from tests.cluster.nodes import HEAD, PROJECT, Nodes, eventually
+from tests.cluster.nodes import FORKED_PYTHON, HEAD, PROJECT, Nodes, eventually
 from tests.training.small_runs import train
 
-RUN = "python -m camac_dra.run"
+RUN = f"{FORKED_PYTHON} -m camac_dra.run"
 ON_CLUSTER = f"--address {HEAD}"
 STEPS = 50  # per fragment
 ENDLESS = (

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 
-from tests.tools.forked_worker import SOCKET
+from tests.tools import forked_worker
 
 Result = TypeVar("Result")
 
@@ -37,6 +37,7 @@ BESIDE_OTHER_TESTS = {
 }
 PROJECT = "camac-dra"  # in the home folder
 FORK_SERVER = "tmp/fork_server"  # on a node's disk
+FORKED_PYTHON = f"python /{FORK_SERVER}/forked_worker.py"  # takes -m MODULE
 WITHOUT_CLOUD_QUERIES = (
     f"RAY_START_HOOK=camac_dra.utils.cluster.ray_internals.drop_dashboard_process PYTHONPATH=/root/{PROJECT}"
 )
@@ -93,14 +94,18 @@ class Nodes:
         for name in ("camac_dra", "rllib_configs", "cluster", "experiments"):
             shutil.copytree(ROOT / name, self.home(node) / PROJECT / name, dirs_exist_ok=True)
 
-    def use_fork_server(self, node: int, folder: Path) -> None:
-        """Make `start_ray` on a node use the `tests.fork_server` in ``folder``."""
-        shutil.copytree(folder, self._fork_server(node), copy_function=os.link)
+    def use_fork_server(self, node: int, folder: Path | None) -> None:
+        """Make `start_ray` and `FORKED_PYTHON` on a node use the `tests.fork_server` in ``folder``."""
+        if folder is None:
+            self._fork_server(node).mkdir()
+            shutil.copy(forked_worker.__file__, self._fork_server(node))
+        else:
+            shutil.copytree(folder, self._fork_server(node), copy_function=os.link)
 
     @contextmanager
     def new_interpreters(self, node: int) -> Iterator[None]:
         """Make Ray on a node start its processes without the fork server during the block."""
-        address = self._fork_server(node) / SOCKET
+        address = self._fork_server(node) / forked_worker.SOCKET
         hidden = address.rename(address.with_name("hidden"))
         try:
             yield
@@ -150,7 +155,7 @@ class Nodes:
         quiet = "--include-log-monitor=false"  # it polls the workers' logs, which no driver prints
         light_ray = f"python /{FORK_SERVER}/light_ray.py ray.scripts.scripts"
         hooked_ray = f"env {WITHOUT_CLOUD_QUERIES} ray" if node == 1 else "ray"
-        ray = light_ray if self._fork_server(node).exists() else hooked_ray
+        ray = light_ray if (self._fork_server(node) / "light_ray.py").exists() else hooked_ray
         env = shlex.join(["env", *(f"{name}={value}" for name, value in variables.items())])
         options = f"{role} --node-ip-address=10.77.0.{node} {size} {quiet} {extra_options}"
         code, output = self.run(node, f"cd; {env} {ray} start {options}", 120.0, **SETTINGS)
@@ -168,9 +173,8 @@ def nodes(count: int = 3, fork_server: Path | None = None) -> Iterator[Nodes]:
     try:
         created.do("up", count)
         created.install(1)
-        if fork_server is not None:
-            for node in range(1, count + 1):
-                created.use_fork_server(node, fork_server)
+        for node in range(1, count + 1):
+            created.use_fork_server(node, fork_server)
         yield created
     finally:
         created.do("down")

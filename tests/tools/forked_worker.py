@@ -1,13 +1,14 @@
 """Run one of Ray's scripts in a process from `tests.fork_server`, whose socket is beside this file.
 
-This takes the place of Ray's ``setup_worker.py``, and has its arguments. Without the socket, the script runs
-in a new interpreter.
+This takes the place of Ray's ``setup_worker.py``, and has its arguments. On a node, ``-m MODULE ARGUMENT...``
+runs a driver instead. Without the socket, either runs in a new interpreter.
 """
 
 import argparse
 import json
 import os
 import shlex
+import signal
 import socket
 import sys
 
@@ -36,7 +37,18 @@ def main() -> None:
         connection.connect(address)
         socket.send_fds(connection, [b"\0"], [0, 1, 2, *namespaces])
         connection.sendall(json.dumps(request).encode() + b"\n")
+        if argv[0] == "-m":
+            sys.exit(wait_for_driver(connection))
         connection.recv(1)
+
+
+def wait_for_driver(connection: socket.socket) -> int:
+    """Pass signals on to the driver, and return its exit code."""
+    with connection.makefile() as lines:
+        driver = int(lines.readline())
+        for number in (signal.SIGINT, signal.SIGTERM):
+            signal.signal(number, lambda received, _: os.kill(driver, received))
+        return int(lines.readline())
 
 
 if __name__ == "__main__":
