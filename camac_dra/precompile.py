@@ -34,14 +34,14 @@ def _compile_order_book() -> None:
 
 
 def main() -> None:
-    """Compile the loops in two processes."""
+    """Compile the loops in two processes, which take about equally long."""
     with ProcessPoolExecutor(1, get_context("spawn")) as pool:
-        forecasts = pool.submit(_compile_forecasts)
+        job_shop = pool.submit(_compile_job_shop)
         order_book = pool.submit(_compile_order_book)
+        _compile_forecasts()
         load_entry_point("precompile_planning")()
         load_entry_point("precompile_holding")()
-        _compile_job_shop()
-        forecasts.result()
+        job_shop.result()
         order_book.result()
 
 
