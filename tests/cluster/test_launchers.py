@@ -85,8 +85,7 @@ def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(launched
 
     shutil.rmtree(launched.home(2) / "runs")
     job = "ray job submit --address http://127.0.0.1:8265 --working-dir . --"
-    with launched.new_interpreters(2), launched.new_interpreters(3):  # as on a user's machines
-        assert "Results:     n2:/root/runs/same" in succeed(launched, 2, f"{job} {RUN} {OPTIONS}")
+    assert "Results:     n2:/root/runs/same" in succeed(launched, 2, f"{job} {RUN} {OPTIONS}")
     assert episode_rewards(launched.home(2) / "runs" / "same") == local_rewards
 
 

@@ -132,6 +132,7 @@ def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
         assert (code, "cannot be opened" in output) == (2, True), output
         machines.install(2)
         with Job(machines, train, **keys):
+            eventually(lambda: "manifest.json" in machines.run(1, "ls -R runs")[1])  # cheaper to poll
             eventually(lambda: "manifest.json" in machines.run(2, f'python -c "{listing}"', **keys)[1])
             machines.do("kill", 1)
         code, output = machines.run(2, train, **keys)
