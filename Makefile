@@ -10,7 +10,7 @@ TESTS ?= tests
 TORCH_BUILD ?= auto
 # The whole suite runs in several processes: more in the slow tier, where many tests wait for other processes.
 # tests/conftest.py forms and orders the groups. Sorted by size, the files with few but long tests would come last.
-PROCESSES ?= $(if $(filter test,$@),2,4)
+PROCESSES ?= $(if $(filter test,$@),2,3)
 BESIDE ?= $(if $(filter tests,$(TESTS)),-n $(PROCESSES) --dist loadgroup --no-loadscope-reorder --durations=25)
 # Tests named in TESTS run regardless of their tier.
 fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
@@ -91,10 +91,10 @@ test-slow: $(installed_dev)  ## run the tests that start Ray, servers or interpr
 test-cluster: $(installed_dev)  ## run the tests on real nodes; they need root and install-servers
 	@$(bin)/python -m pytest --durations=15 --cluster -m cluster tests/cluster $(ARGS)
 
-# The tests on real nodes join the slow tier, and the linters run beside it at a low priority. Their output comes last.
+# The tests on real nodes join the slow tier, and the linters use the cores that it leaves idle. Their output comes last.
 check: $(installed_dev) test  ## run all tests, and check format, lint, types and layers
 	@failed=0; log=$$(mktemp); \
-	nice -n 10 $(MAKE) --no-print-directory lint > "$$log" 2>&1 & \
+	nice -n 19 $(MAKE) --no-print-directory lint > "$$log" 2>&1 & \
 	$(MAKE) --no-print-directory test-slow nodes=--cluster || failed=1; \
 	wait $$! || failed=1; \
 	cat "$$log"; rm "$$log"; \
