@@ -5,6 +5,7 @@ from __future__ import annotations
 import html
 import json
 import re
+import signal
 import sys
 from pathlib import Path
 from typing import Any
@@ -27,8 +28,12 @@ def test_command_without_arguments_plans_trains_deploys_and_compares(
     monkeypatch.setattr(sys, "argv", ["camac-dra"])
     monkeypatch.setattr(sys, "path", sys.path.copy())  # the command adds its folder
     # The tests' Ray claims four cores, and each further process adds messages to every decision.
-    monkeypatch.setattr("camac_dra.deployment.runtime.loop.usable_cores", lambda: 2)
-    assert command() == 0
+    monkeypatch.setattr("camac_dra.deployment.runtime.loop.usable_cores", lambda: 1)
+    ctrl_c = signal.getsignal(signal.SIGINT)  # ignored in a background job, until the command handles it
+    try:
+        assert command() == 0
+    finally:
+        signal.signal(signal.SIGINT, ctrl_c)
     result, progress = capsys.readouterr()
     (comparison,) = Path("runs").glob("*/comparison.json")
     run = comparison.parent
