@@ -22,7 +22,9 @@ import logging
 import math
 import sys
 from collections.abc import Mapping, Sequence
+from copy import deepcopy
 from dataclasses import dataclass, replace
+from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
@@ -308,6 +310,12 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
     return weights
 
 
+@lru_cache(maxsize=2)
+def _parse_settings(text: str, name: str) -> Any:
+    """Parse once for all the steps that load a checkpoint. Callers must copy the result."""
+    return parse_yaml(text, name)
+
+
 def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
     """Parse a checkpoint's configuration text, or raise ``CheckpointError``.
 
@@ -315,7 +323,7 @@ def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
     """
     if len(text) > MAX_CONFIG_BYTES:
         raise CheckpointError(f"{name}: {CONFIG} must be at most {MAX_CONFIG_BYTES} bytes, got {len(text)}")
-    data = parse_yaml(text, name)
+    data = deepcopy(_parse_settings(text, name))
     if not isinstance(data, dict):
         raise CheckpointError(
             f"{name}: {CONFIG} must contain a mapping of sections, with top-level keys such as "
