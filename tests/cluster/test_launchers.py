@@ -13,7 +13,7 @@ import yaml
 from tests.cluster.conftest import available_nodes
 from tests.cluster.depot import REWARD_LOG, STEPS, write_depot
 from tests.cluster.jobs import RUN
-from tests.cluster.nodes import BESIDE_OTHER_TESTS, FORK_SERVER, PROJECT, ROOT, eventually
+from tests.cluster.nodes import BESIDE_OTHER_TESTS, FORK_SERVER, FORKED_PYTHON, PROJECT, ROOT, eventually
 from tests.tools.light_ray import WITHOUT_MONITORING
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
@@ -97,7 +97,8 @@ def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
     folder = launched.home() / "depot"
 
     def follow(commands):
-        return succeed(launched, 1, f"set -e; cd ~/depot; {exports}\n{commands}")
+        forked = commands.replace("python -m", f"{FORKED_PYTHON} -m")
+        return succeed(launched, 1, f"set -e; cd ~/depot; {exports}\n{forked}")
 
     def check(commands, *, agents, bonus, fee):
         """Edit the YAML, the code and the data; each shows in the return of every node's episodes."""
