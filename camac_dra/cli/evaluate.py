@@ -25,6 +25,7 @@ from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_b
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.evaluation.result import ComparisonResult
+    from camac_dra.utils.schema import Config
 
 
 OPTIONS = {
@@ -92,6 +93,26 @@ def _save_schedules(result: ComparisonResult, path: str) -> None:
     print(f"Schedule:    {path}\nGantt chart: {chart}")
 
 
+def _write_report(
+    config: Config,
+    policy: RequestPolicy,
+    result: ComparisonResult,
+    checkpoint: Path | None,
+    caveats: list[str],
+) -> None:
+    """Write the comparison's page into a new folder, and print its path."""
+    from camac_dra.training.evaluation.report import build_comparison_page
+    from camac_dra.training.persistence.output_folders import timestamped_folder
+    from camac_dra.training.persistence.run_directory import REPORT
+
+    with timestamped_folder(checkpoint, "evaluated") as output:
+        page = build_comparison_page(
+            config, policy, result, output.name, again=[current_command()], caveats=caveats
+        )
+        path = page.write(output / REPORT)
+    print(f"Report:      {path}")
+
+
 def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)  # bad input gets only its error
     from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
@@ -103,8 +124,6 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.evaluation.tasks import task_for
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
     from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
-    from camac_dra.training.persistence.output_folders import timestamped_folder
-    from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import make_display, show
 
     _check_outputs(args)
@@ -154,15 +173,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if args.json is not None:
         atomic_write_bytes(args.json, json_bytes(metrics))
     if config.training.report:
-        from camac_dra.training.evaluation.report import build_comparison_page
-
-        caveats = [ONLINE_LEARNING_CAVEAT] * has_learned
-        with timestamped_folder(folder, "evaluated") as output:
-            page = build_comparison_page(
-                config, policy, result, output.name, again=[current_command()], caveats=caveats
-            )
-            path = page.write(output / REPORT)
-        print(f"Report:      {path}")
+        _write_report(config, policy, result, folder, [ONLINE_LEARNING_CAVEAT] * has_learned)
     return 0
 
 

@@ -312,7 +312,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 
 @lru_cache(maxsize=2)
 def _parse_settings(text: str, name: str) -> Any:
-    """Parse once for all the steps that load a checkpoint. Callers must copy the result."""
+    """Cache the parsed text, which loading a checkpoint reads repeatedly. Callers must copy the result."""
     return parse_yaml(text, name)
 
 

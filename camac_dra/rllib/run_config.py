@@ -133,15 +133,21 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         metrics_num_episodes_for_smoothing=total_envs,
     )
     config.training(gamma=model.gamma, grad_clip=training.grad_clip, grad_clip_by="global_norm")
+    _configure_algorithm(config, run, len(team.agent_ids), steps_done)
+    return config
 
+
+def _configure_algorithm(config: AlgorithmConfig, run: Config, num_agents: int, steps_done: int) -> None:
+    """Set the learning rate, the loss and the other settings that depend on the algorithm."""
+    training = run.training
     kind = training.learning_rate_schedule
-    rate = model.learning_rate
+    rate = run.model.learning_rate
     rates = _schedule(
         run, steps_done, kind, rate, FINAL_RATE_FRACTION * rate if kind == "exponential" else 0.0
     )
     if training.algorithm in ("DQN", "SAC"):
         _configure_off_policy(config, run, rates, steps_done)
-        return config
+        return
     entropy_schedule = _schedule(
         run, steps_done, "linear", training.entropy_coeff, training.entropy_coeff_end
     )
@@ -149,10 +155,9 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if training.algorithm != "IMPALA":
         config.training(clip_param=training.clip_param, use_kl_loss=False)
     if isinstance(config, PPOConfig):
-        _configure_ppo(config, run, len(team.agent_ids))
+        _configure_ppo(config, run, num_agents)
     else:
         _configure_asynchronous(config, run)
-    return config
 
 
 def _module_spec(settings: dict[str, Any], team: PolicyMapping, seed: int) -> NetworkSpec | MultiRLModuleSpec:
