@@ -73,8 +73,8 @@ debian-servers:
 conda-servers:
 	@micromamba create -y -q -p $(abspath $(SERVERS)) -c conda-forge kubernetes-server kubernetes-client etcd seaweedfs
 
-train: $(installed)  ## train job shop agents with RLlib, run them as Ray actors and compare them; ARGS="--size full" trains longer
-	@$(bin)/python -m camac_dra.run --config job_shop --deploy $(ARGS)
+train: $(installed)  ## train job shop agents, run them as Ray actors and compare them; with CONFIG=talking_shop they talk; ARGS="--size full" trains longer
+	@$(bin)/python -m camac_dra.run --config "$(or $(CONFIG),job_shop)" --deploy $(ARGS)
 
 run: $(installed)  ## run the carbon job; CONFIG=edge or my.yaml trains that instead, and ARGS="--training.seed 1" without CONFIG trains market
 	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))

@@ -23,6 +23,7 @@ def _compile_job_shop() -> None:
     env.reset()
     TabuPlanner().begin(env)
     env.step_requests(env.state.offer.most)
+    VectorEnvironment(build_config("talking_shop").environment).reset()
 
 
 def _compile_order_book() -> None:

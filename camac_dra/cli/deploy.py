@@ -74,7 +74,7 @@ OPTIONS = {
     "--quorum": option(
         "SHARE",
         "Require this fraction of the agents to respond before each decision. If fewer respond, every "
-        "agent gets its fair share of the capacity. The default is 0.5.",
+        "agent gets its fair share of the capacity. The default is 0.5. A shop needs no quorum.",
         type=float,
         default=0.5,
     ),

@@ -11,6 +11,10 @@ from camac_dra.utils.config.config_loader import scenarios
 
 # Their orders decide the numbers of agents and machines, so they have no size to list.
 _SHOPS = {
+    "talking_shop": (
+        "Orders that know only their own routes exchange learned notes, and bid for machines.",
+        "data: drawn; compared on Taillard's 80 published shops",
+    ),
     "job_shop": (
         "Orders bid for machines, to minimise the makespan. This is the job of make train.",
         "data: drawn; compared on Taillard's 80 published shops",

@@ -137,6 +137,7 @@ def deployment_request(args: argparse.Namespace) -> Request | None:
 
 def show_results(experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None) -> None:
     """Print the table, the verdict, the locations of the results and the next step."""
+    from camac_dra.deployment.runtime.runtime_telemetry import format_traffic
     from camac_dra.environment.dynamics_api import dynamics_class
     from camac_dra.utils.reporting.progress import show
 
@@ -146,6 +147,8 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
         summary = deployed.summary
         latency = f"{1e3 * summary.latency_p50:.1f} ms each"
         print(f"Deployed:    {summary.decisions:,} decisions by Ray actors, {latency}")
+        if summary.learned_messages:
+            print(f"Exchanged:   {format_traffic(summary)}")
         if deployed.schedule is not None:
             print(deploy.format_schedule_line(deployed.schedule, run / DEPLOYED / deploy.SCHEDULE_FILE))
         if deployed.learned is not None:

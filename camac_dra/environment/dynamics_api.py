@@ -82,6 +82,7 @@ class Dynamics(ABC):
         num_choices: the number of actions L, if `Offer.features` has one row per action; otherwise None.
             The last feature in each row marks whether that action is valid. Use such a scenario with
             ``observation_type: field`` and a network that compares actions (``model.type: choice``).
+            For ``model.type: boards``, it is the number of an agent's `board_rows`.
         shuffles_instances: whether `choose_instances` draws at random. Training sets it in workers.
     """
 

@@ -16,12 +16,15 @@ if TYPE_CHECKING:
     from camac_dra.models.acting import JointPolicy as JointPolicy
     from camac_dra.models.base import BaseModel as BaseModel
     from camac_dra.models.base import load_model as load_model
+    from camac_dra.models.boards import BoardModel as BoardModel
+    from camac_dra.models.boards import Reading as Reading
     from camac_dra.models.deciding import Decider as Decider
     from camac_dra.models.deciding import Heard as Heard
     from camac_dra.models.deciding import Prepared as Prepared
     from camac_dra.models.dqn_agent import DQNAgent as DQNAgent
     from camac_dra.models.factory import as_policy as as_policy
     from camac_dra.models.networks.attention import AttentionNetwork as AttentionNetwork
+    from camac_dra.models.networks.boards import BoardNetwork as BoardNetwork
     from camac_dra.models.networks.communication import CommunicationNetwork as CommunicationNetwork
     from camac_dra.models.networks.graph import GraphNeuralNetwork as GraphNeuralNetwork
     from camac_dra.models.policy_loading import load_policy as load_policy
@@ -32,6 +35,8 @@ if TYPE_CHECKING:
 _MODULES = {
     "AttentionNetwork": "networks.attention",
     "BaseModel": "base",
+    "BoardModel": "boards",
+    "BoardNetwork": "networks.boards",
     "CommunicationNetwork": "networks.communication",
     "DQNAgent": "dqn_agent",
     "Decider": "deciding",
@@ -41,6 +46,7 @@ _MODULES = {
     "PolicyNetwork": "policy_network",
     "Prepared": "deciding",
     "QNetwork": "value_networks",
+    "Reading": "boards",
     "ValueNetwork": "value_networks",
     "as_policy": "factory",
     "load_model": "base",

@@ -14,6 +14,7 @@ import torch
 from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
+from camac_dra.models.boards import board_model_of
 from camac_dra.models.deciding import (
     Audience,
     Decider,
@@ -113,6 +114,11 @@ class JointPolicy:
         if not isinstance(first, Actor) or (decider := first.make_decider()) is None:
             return "nobody"
         return check_one_of("a decider's audience", decider.audience, ("neighbours", "everyone"), ModelError)
+
+    @property
+    def has_boards(self) -> bool:
+        """Whether the agents talk through the boards of a `BoardModel`."""
+        return board_model_of(self.actors[0]) is not None
 
     @torch.no_grad()
     def decider(self, agents: np.ndarray | None = None) -> Decider:
@@ -424,9 +430,11 @@ class JointPolicy:
 
         Raises:
             ModelError: the observation has the wrong shape or is not finite, ``agent_id`` is unknown, or it
-                or ``neighbours`` is missing when required.
+                or ``neighbours`` is missing when required, or the agents talk through boards.
             ActionError: the mask allows no action or does not match the action space.
         """
+        if self.has_boards:
+            raise ModelError("act: the agents read each other's notes. Pass all observations to actions")
         index = 0 if self.team is None else self._agent_index(self.team, agent_id)
         spaces = self._spaces_for(agent_id)
         row, mask = self._to_network_input(observation, agent_id, index, spaces)

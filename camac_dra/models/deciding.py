@@ -24,7 +24,8 @@ class Prepared:
 
     Attributes:
         inputs: the decoded observations, which only the decider itself reads.
-        message: one finite message per agent, (B, n, C) for neighbours or (B, n, ...) for everyone.
+        message: one finite message per agent, (B, n, C) for neighbours or (B, n, ...) for everyone. A
+            decider that ``sums_messages`` has one for all its agents, (B, 1, boards, C).
         masks: (B, n, A), false for invalid actions. The caller adds them for the decider of a whole policy.
     """
 
@@ -50,7 +51,8 @@ class Heard:
 class Decider(Protocol):
     """The decision of a fixed set of agents, split in two so that messages can travel in between.
 
-    A network supplies one through `BaseModel.make_decider`.
+    A network supplies one through `BaseModel.make_decider`. That of a `BoardModel` also has the attribute
+    ``sums_messages``, which is True.
     """
 
     @property
@@ -103,13 +105,19 @@ class JointDecider:
         """The audience that all the networks have."""
         return self.groups[0][-1].audience
 
+    @property
+    def sums_messages(self) -> bool:
+        """Whether the agents send only the sum of their messages."""
+        return sums_messages(self.groups[0][-1])
+
     @torch.no_grad()
     def prepare(self, observations: np.ndarray) -> Prepared:
         """Prepare each network's agents, and join their messages in the order of the groups."""
         parts = [decider.prepare(observations[:, selector]) for selector, _, decider in self.groups]
         messages: list[Any] = [part.message for part in parts]
         message = np.concatenate(messages, axis=1) if all(np.ndim(part) > 2 for part in messages) else None
-        if message is None or message.shape[:2] != observations.shape[:2]:
+        num_messages = len(parts) if self.sums_messages else observations.shape[1]
+        if message is None or message.shape[:2] != (len(observations), num_messages):
             raise ModelError(
                 "a decider's message must have the shape (environments, agents, size), got "
                 f"{np.shape(messages[0])} for observations {observations.shape}"
@@ -125,6 +133,11 @@ class JointDecider:
             outputs = actor.from_features(features.flatten(0, 1)).t()
             parts.append((selector, outputs.unflatten(0, features.shape[:2]).cpu()))
         return self.choose(merge_groups(parts), **_masks_keyword(prepared))
+
+
+def sums_messages(decider: Decider) -> bool:
+    """Return whether a decider's agents send only the sum of their messages."""
+    return getattr(decider, "sums_messages", False)
 
 
 def _masks_keyword(prepared: Prepared) -> dict[str, np.ndarray]:

@@ -14,10 +14,12 @@ from gymnasium import spaces
 from torch import nn
 
 from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.observations.board_rows import NUM_MARKERS
 from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
+from camac_dra.models.boards import BoardModel
 from camac_dra.models.deciding import Decider
 from camac_dra.models.distributions import (
     ActionHead,
@@ -52,7 +54,7 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
-from camac_dra.utils.schema.algorithms import bidding_spec, spec_for
+from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec, spec_for
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 from camac_dra.utils.upload.local_files import with_local_paths
 
@@ -69,14 +71,35 @@ Generator = torch.Generator | None  # for weight initialisation; None uses torch
 
 def make_actor(config: Config, team: PolicyMapping, generator: Generator = None) -> Actor:
     """Build the actor network that the configuration describes."""
+    if has_boards(config.model):
+        _check_boards_fit(config, team)
     head = _HEADS[spec_for(config.learns).head](team.action_space)
     shape = input_shape(config.model, team)
     torso, output = _build_policy_layers(config.model, team, head, generator)
     scaler = _build_scaler(config, shape) if team.picture is None else None  # the encoder scales pictures
     actor = Actor(head, shape, torso, output, scaler)
-    if has_network_class(config.model) and getattr(actor.make_decider(), "audience", None) == "everyone":
-        raise ConfigurationError("model.type: messages to everyone need a Learner whose loss computes them")
+    audience = getattr(actor.make_decider(), "audience", None) if has_network_class(config.model) else None
+    if audience == "everyone" and not has_boards(config.model):
+        raise ConfigurationError(
+            "model.type: messages to everyone need a Learner whose loss computes them, or a BoardModel"
+        )
     return actor
+
+
+def _check_boards_fit(config: Config, team: PolicyMapping) -> None:
+    """Raise `ConfigurationError` unless a `BoardModel` can be trained with these settings."""
+    needs = {
+        f"training.algorithm {AUCTION_PPO} with training.trainer rllib": config.learns == AUCTION_PPO,
+        "training.normalize_observations false": not config.training.normalize_observations,
+        "a row for each operation (environment.dynamics.options.observation own_route)": (
+            len(team.observation_shape) == 2 and team.observation_shape[1] > NUM_MARKERS
+        ),
+    }
+    if unmet := [need for need, is_met in needs.items() if not is_met]:
+        raise ConfigurationError(
+            f"model.type: {config.model.type!r} talks through boards, so it needs {' and '.join(unmet)}. "
+            "Start from --config talking_shop"
+        )
 
 
 def make_critic(
@@ -121,6 +144,14 @@ def has_network_class(model: ModelConfig) -> bool:
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
+def has_boards(model: ModelConfig) -> bool:
+    """Return whether the configured network is a `BoardModel`."""
+    if not has_network_class(model):
+        return False
+    named = import_callable(NETWORKS.get(model.type, model.type), "model.type")
+    return isinstance(named, type) and issubclass(named, BoardModel)
+
+
 def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
     """Return the shape in which the configured network receives one observation.
 
@@ -136,7 +167,7 @@ def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
 
 def _takes_entity_rows(model: ModelConfig) -> bool:
     """Return whether the configured class needs one row per entity, such as a neighbouring agent."""
-    return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
+    return issubclass(_network_class(model), EntityModel | ChoiceNetwork | BoardModel)
 
 
 def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
@@ -251,10 +282,13 @@ def _build_from_class(
         ModelError: the network cannot be built or fails the test.
     """
     network_class = _network_class(model, setting)
-    sizes = (num_features(shape), outputs)
+    is_talking = issubclass(network_class, BoardModel)
+    sizes = (shape[-1] - NUM_MARKERS if is_talking else num_features(shape), outputs)
     accepted = inspect.signature(network_class).parameters
     defaults: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
     defaults["observation_shape"] = image_shape or shape
+    if model.type == "boards":
+        defaults["message_size"] = model.message_size
     options = {name: value for name, value in defaults.items() if name in accepted}
     options |= with_local_paths(model.options)
     make = (
@@ -271,7 +305,7 @@ def _build_from_class(
             try:
                 torso = ModelTorso(make(**options), outputs, None if tried_shape == shape else tried_shape)
                 with torch.no_grad():
-                    torso(torch.zeros(2, *shape))
+                    torso(torch.ones(2, 1, shape[-1]) if is_talking else torch.zeros(2, *shape))
                 _check_storable(torso.model)
                 return torso
             except Exception as error:  # noqa: BLE001 (a custom class can raise anything)

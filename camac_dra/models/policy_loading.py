@@ -20,6 +20,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import EntityModel, find_model_class, load_model
+from camac_dra.models.boards import BoardModel
 from camac_dra.models.checkpoints import (
     checkpoint_folder_of,
     checkpoint_name,
@@ -240,7 +241,7 @@ def _transfer_obstacle(
         )
     trained_shape = team.observation_shape
     takes_rows = (
-        isinstance(network, EntityModel | ChoiceNetwork)
+        isinstance(network, EntityModel | ChoiceNetwork | BoardModel)
         and len(trained_shape) == len(new_shape) == 2
         and trained_shape[1] == new_shape[1]
     )
@@ -248,7 +249,7 @@ def _transfer_obstacle(
         return (
             f"the observation shape must match training, got {trained_shape} in training and {new_shape} "
             f"here for {trained.model.type}. The number of rows may differ only if model.type is attention, "
-            "gnn or choice"
+            "gnn, choice or boards"
         )
     return None
 

@@ -17,6 +17,7 @@ from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
+from camac_dra.rllib.board_steps import cut_steps
 from camac_dra.rllib.episodes import LOWER_BIDS, LacksEpisodeData, RowCount
 
 SCORES = "scores"  # column: the network's output at sampling time
@@ -28,7 +29,7 @@ class Bids(NamedTuple):
     """The record of Q bids."""
 
     auction: np.ndarray  # (Q,) step * B + environment
-    observation: np.ndarray  # (Q, ...)
+    observation: np.ndarray  # (Q, ...), or the spans of `board_steps`
     score: np.ndarray  # (Q,)
     value: np.ndarray  # (Q,) the score plus noise
     uses: np.ndarray  # (Q, K * R) bool, the finite capacities that the bid draws on
@@ -36,10 +37,16 @@ class Bids(NamedTuple):
 
 
 class AuctionEpisodes(LacksEpisodeData, MultiAgentEpisode):
-    """The conflicts of ``num_steps`` environment steps, as columns (Q, ...) for one ``module``."""
+    """The conflicts of ``num_steps`` environment steps, as columns (Q, ...) for one ``module``.
 
-    def __init__(self, columns: dict[str, np.ndarray], num_steps: int, module: str) -> None:
+    If the agents talk through boards, the observations are spans of ``step_rows``; see `board_steps`.
+    """
+
+    def __init__(
+        self, columns: dict[str, np.ndarray], num_steps: int, module: str, step_rows: np.ndarray | None = None
+    ) -> None:
         self.columns = columns
+        self.step_rows = step_rows
         self.module = module
         self._num_steps = num_steps
         self.agent_episodes = {module: RowCount(module, self.agent_steps())}
@@ -61,7 +68,10 @@ class AuctionEpisodes(LacksEpisodeData, MultiAgentEpisode):
         bounds = np.append(0, np.flatnonzero(self.columns[LOWER_BIDS] == 0) + 1)
         start, stop = (bounds[(len(bounds) - 1) * step // len(self)] for step in (first, last))
         columns = {name: column[start:stop] for name, column in self.columns.items()}
-        return AuctionEpisodes(columns, last - first, self.module)
+        rows = None
+        if self.step_rows is not None:
+            rows, columns[Columns.OBS] = cut_steps(self.step_rows, columns[Columns.OBS])
+        return AuctionEpisodes(columns, last - first, self.module, rows)
 
     def __getitem__(self, item: Any) -> AuctionEpisodes:
         return self.slice(item)

@@ -23,6 +23,7 @@ from ray.rllib.utils.metrics import (
 
 from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.boards import board_model_of
 from camac_dra.rllib.auction_episodes import (
     NUM_BIDS,
     AuctionEpisodes,
@@ -31,6 +32,7 @@ from camac_dra.rllib.auction_episodes import (
     rollout_advantages,
     scaled_by_problem,
 )
+from camac_dra.rllib.board_steps import STEP_ROWS, StepRows, join_steps, pack_step
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
@@ -108,31 +110,39 @@ class AuctionEnvRunner(ArrayEnvRunner):
         episode always counts as ``episode_length`` steps of all agents.
         """
         steps: list[Bids] = []
-        rewards = []
+        rewards, step_rows = [], []
         while not steps or core.state.time:  # the environment resets itself
-            step, reward = self._step(core, explore)
+            step, reward, rows = self._step(core, explore)
             rewards.append(reward)
             steps.append(step)
+            if rows is not None:
+                step_rows.append(rows)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
+        if step_rows:
+            rows, spans = join_steps(step_rows, [step.observation for step in steps])
+            bids = bids._replace(observation=spans)
         advantages = rollout_advantages(np.array(rewards), bids.auction, self._rollouts, self.config.gamma)
-        if core.dynamics.has_uneven_returns:
+        if self.config.scale_by_problem or core.dynamics.has_uneven_returns:
             advantages = scaled_by_problem(advantages, self._rollouts)
         num_steps = core.episode_length * self.num_envs
         by_agent = [num_steps] * core.num_agents
         self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
         self.metrics.log_value(NUM_BIDS, len(bids.score), reduce="sum")
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
-        return AuctionEpisodes(columns, num_steps, self._policy)
+        return AuctionEpisodes(columns, num_steps, self._policy, rows)
 
-    def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray]:
-        """Hold one step's auctions, and return the bids and the team's rewards (B,)."""
+    def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray, np.ndarray | None]:
+        """Hold one step's auctions. Return the bids, the team's rewards (B,) and, with boards, all rows."""
         state = core.state
         module = self.module[self._policy]
         env_index, agent = requesters(state.offer.most)
         is_present = core.present[env_index, agent]
         bidders = env_index, agent = env_index[is_present], agent[is_present]
-        observations = core.observations[bidders]
-        scores = self._scores(module, observations)
+        if board_model_of(module.actor) is None:
+            rows, observations = None, core.observations[bidders]
+        else:
+            rows, observations = pack_step(core.observations, env_index, agent)
+        scores = self._scores(module, observations, rows)
         values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
         actions = np.zeros((*core.present.shape, 1), np.float32)
         actions[env_index, agent, 0] = module.actor.head.to_environment(torch.from_numpy(values))
@@ -152,7 +162,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
             uses=uses.reshape(-1, limits.size),
             won=result.info["grants"][bidders].any(axis=1),
         )
-        return bids, result.rewards.sum(axis=1)
+        return bids, result.rewards.sum(axis=1), rows
 
     def _log_returns(self, episodes: list[EpisodeSummary]) -> None:
         """Log one summary of the batch: RLlib takes longer to log each episode than it took to play."""
@@ -171,10 +181,13 @@ class AuctionEnvRunner(ArrayEnvRunner):
         self.metrics.log_value(EPISODE_RETURN_MAX, returns.max(), reduce="max", window=1)
 
     @torch.no_grad()
-    def _scores(self, module: BidderModule, observations: np.ndarray) -> np.ndarray:
+    def _scores(self, module: BidderModule, observations: np.ndarray, rows: np.ndarray | None) -> np.ndarray:
         if not len(observations):
             return np.zeros(0, np.float32)
-        batch = {Columns.OBS: torch.from_numpy(observations).to(runner_device(self))}
+        device = runner_device(self)
+        batch: dict[str, Any] = {Columns.OBS: torch.from_numpy(observations).to(device)}
+        if rows is not None:
+            batch[STEP_ROWS] = StepRows(torch.from_numpy(rows).to(device))
         scores = module.scores(batch).cpu().numpy()
         if not np.isfinite(scores).all():
             raise TrainingDivergedError("the bidding network's scores must be finite, got NaN or infinity")

@@ -20,6 +20,7 @@ from ray.rllib.core.rl_module.rl_module import RLModuleSpec
 from camac_dra.rllib.arrays import ArrayPPO, PPOArrays, standardize
 from camac_dra.rllib.auction_episodes import SCORES, AuctionEpisodes
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
+from camac_dra.rllib.board_steps import STEP_ROWS, StepRows, join_steps, placeholder_step
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import LOWER_BIDS
 from camac_dra.rllib.module_parts import NETWORK
@@ -54,12 +55,17 @@ class PPOAuctions(PPOArrays):
         self.batch_mode = "complete_episodes"
         self.sample_timeout_s = MAX_SECONDS
         self.rollouts_per_problem = self.num_envs_per_env_runner = ROLLOUTS_PER_PROBLEM
+        self.scale_by_problem = False
         self.use_critic = False
 
-    def training(self, *, rollouts_per_problem: int | None = None, **kwargs: Any) -> Self:
-        """Set PPO's options, and the number of rollouts whose mean return is the baseline."""
+    def training(
+        self, *, rollouts_per_problem: int | None = None, scale_by_problem: bool | None = None, **kwargs: Any
+    ) -> Self:
+        """Set PPO's options, and the two of the same names in the ``training`` section."""
         if rollouts_per_problem is not None:
             self.rollouts_per_problem = rollouts_per_problem
+        if scale_by_problem is not None:
+            self.scale_by_problem = scale_by_problem
         return super().training(**kwargs)
 
     def get_default_rl_module_spec(self) -> RLModuleSpec:
@@ -92,14 +98,24 @@ class ConflictsToBatch(ConnectorV2):
         """Return the batch. Without a conflict, it has one row, which is masked out of the loss."""
         module = episodes[0].module
         device = next(rl_module[module].parameters()).device
-        batch = {}
+        batch: dict[str, Any] = {}
         for name in episodes[0].columns:
             column = np.concatenate([each.columns[name] for each in episodes])
             if not len(column):
                 column = np.zeros((1, *column.shape[1:]), column.dtype)
             batch[name] = torch.from_numpy(column).to(device)
+        if episodes[0].step_rows is not None:
+            rows, spans = _step_rows(episodes)
+            batch[Columns.OBS] = torch.from_numpy(spans).to(device)
+            batch[STEP_ROWS] = StepRows(torch.from_numpy(rows).to(device))
         inputs = batch[Columns.ACTION_DIST_INPUTS] = Auction.inputs(batch.pop(SCORES), batch[LOWER_BIDS])
         batch[Columns.ACTION_LOGP] = Auction(inputs).logp(batch[Columns.ACTIONS])
         standardize(batch[Columns.ADVANTAGES], module)
         batch[Columns.VALUE_TARGETS] = batch[Columns.ADVANTAGES]  # PPO's metrics read them
         return {module: batch}
+
+
+def _step_rows(episodes: list[AuctionEpisodes]) -> tuple[np.ndarray, np.ndarray]:
+    parts: list[Any] = [each.step_rows for each in episodes]
+    rows, spans = join_steps(parts, [each.columns[Columns.OBS] for each in episodes])
+    return (rows, spans) if len(spans) else placeholder_step(rows.shape[1])

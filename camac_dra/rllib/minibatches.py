@@ -1,7 +1,7 @@
 """The division of a learner's train batch into minibatches.
 
 A minibatch consists of whole blocks. A block is a row, a recurrent network's sequence, the bids of one
-conflict, or the consecutive steps that V-trace reads together.
+conflict, those of one step if agents talk, or the consecutive steps that V-trace reads together.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
+from camac_dra.rllib.board_steps import STEP_ROWS, STEP_START, StepRows
 from camac_dra.rllib.episodes import LOWER_BIDS
 
 
@@ -95,7 +96,10 @@ def _across_epochs(rows: SampleBatch, size: int, count: int, reshuffle: bool) ->
 
 def _block_ends(rows: SampleBatch) -> torch.Tensor | None:
     """Return the index after each block's last row, or None if each entry of the first axis is a block."""
-    if LOWER_BIDS in rows:
+    if STEP_ROWS in rows:
+        steps = rows[Columns.OBS][:, STEP_START]
+        is_last = steps.diff(append=steps.new_tensor([-1])) != 0
+    elif LOWER_BIDS in rows:
         is_last = rows[LOWER_BIDS] == 0
     elif Postprocessing.ADVANTAGES in rows or Columns.SEQ_LENS in rows or Columns.LOSS_MASK not in rows:
         return None
@@ -116,7 +120,7 @@ def _select(rows: SampleBatch, indices: torch.Tensor) -> SampleBatch:
     def select(column: Any) -> Any:
         if isinstance(column, dict):  # such as a hidden state
             return {key: select(part) for key, part in column.items()}
-        return column.index_select(0, indices)
+        return column if isinstance(column, StepRows) else column.index_select(0, indices)
 
     selected = SampleBatch(select(rows))
     selected.zero_padded = rows.zero_padded

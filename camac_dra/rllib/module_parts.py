@@ -11,7 +11,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.models.actor import Actor
-from camac_dra.models.factory import has_network_class, make_actor
+from camac_dra.models.factory import has_boards, has_network_class, make_actor
 from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.rllib.action_inputs import network_action_space
 from camac_dra.rllib.episodes import MASK, without_mask
@@ -96,7 +96,7 @@ def find_picture(module: TorchRLModule, config: Config) -> Picture | None:
 
 
 def build_actor(module: TorchRLModule, config: Config, picture: Picture | None = None) -> Actor:
-    """Return the module's actor, with a scaler for `ObservationScaling` unless it reads a ``picture``."""
+    """Return the module's actor, with `ObservationScaling`'s scaler unless it reads pictures or boards."""
     actor = make_actor(config, team_of(module, picture))
     kind = config.model.type
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
@@ -105,7 +105,7 @@ def build_actor(module: TorchRLModule, config: Config, picture: Picture | None =
             "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
             "your own environment, only `python -m camac_dra.run` supplies neighbours"
         )
-    if picture is None:
+    if picture is None and not has_boards(config.model):
         actor.observation_scaler = make_scaler(actor.input_shape)
     return actor
 

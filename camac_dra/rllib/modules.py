@@ -43,6 +43,7 @@ from camac_dra.models.factory import make_critic
 from camac_dra.models.layers import linear
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.action_inputs import ActionInputs
+from camac_dra.rllib.board_steps import STEP_ROWS, score_spans
 from camac_dra.rllib.distributions import Auction
 from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, without_mask
 from camac_dra.rllib.module_parts import (
@@ -331,7 +332,10 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
 
 
 class BidderModule(TorchRLModule, ValueFunctionAPI):
-    """An RLModule for `PPOAuctions`, which maps each agent's observation to a score."""
+    """An RLModule for `PPOAuctions`, which maps each agent's observation to a score.
+
+    With a `BoardModel`, a batch for inference must hold the observations of all agents of one environment.
+    """
 
     def setup(self) -> None:
         """Build the actor."""
@@ -340,7 +344,9 @@ class BidderModule(TorchRLModule, ValueFunctionAPI):
         self.action_dist_cls = Auction
 
     def scores(self, batch: dict[str, Any]) -> torch.Tensor:
-        """Return the scores (rows,) of the batch's observations."""
+        """Return the scores (rows,) of the batch's observations, or of its spans; see `board_steps`."""
+        if STEP_ROWS in batch:
+            return score_spans(self.actor.torso.model, batch[STEP_ROWS].rows, batch[Columns.OBS])
         return self.actor(batch[Columns.OBS])[0]
 
     def _forward(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
@@ -352,7 +358,7 @@ class BidderModule(TorchRLModule, ValueFunctionAPI):
 
     def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:
         """Return zeros (rows,): RLlib's PPO requires this method even without a critic."""
-        return batch[Columns.OBS].new_zeros(len(batch[Columns.OBS]))
+        return batch[Columns.OBS].new_zeros(len(batch[Columns.OBS]), dtype=torch.float32)
 
 
 class QNetworkModule(DefaultDQNTorchRLModule):

@@ -22,6 +22,7 @@ from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import RepeatedBatches, WholeEpochs
 from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
 from camac_dra.rllib.modules import NetworkSpec
+from camac_dra.rllib.muon import MuonLearner
 from camac_dra.rllib.run_sampling import (
     EpisodeMeasures,
     ExperienceChecks,
@@ -122,6 +123,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     make_strict(config)
     if model.recurrent_size:  # the configurations with arrays have it already
         config.learners(learner_class=with_mixin(WholeEpochs, config.learner_class))
+    if training.optimizer == "muon":
+        config.learners(learner_class=with_mixin(MuonLearner, config.learner_class))
     config.env_runners(env_runner_cls=with_mixin(TimedEnvRunner, config.env_runner_cls))
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
@@ -182,6 +185,7 @@ def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
     rows //= max(1, training.num_learners)
     if isinstance(config, PPOAuctions):
         config.training(rollouts_per_problem=training.rollouts_per_problem)
+        config.training(scale_by_problem=training.scale_by_problem)
     else:
         config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
     config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))

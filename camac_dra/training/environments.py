@@ -13,7 +13,7 @@ from camac_dra.environment.allocation.constraints import pool_capacities
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
-from camac_dra.models.factory import warn_unused_settings
+from camac_dra.models.factory import has_boards, warn_unused_settings
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Learner, learner_class_for
 from camac_dra.training.algorithms.ppo import PPO
@@ -109,15 +109,17 @@ def _check_evaluation_variants(
         _check_size_independence(config)
     for setting, variant in _evaluation_variants(config).items():
         try:
-            differing = trained.differences(check(variant))
+            other = check(variant)
         except ConfigurationError as error:
             if setting == _DYNAMICS:  # its errors name their own settings
                 raise
             raise ConfigurationError(f"{setting}: with these options, {error}") from error
+        differing = trained.differences(other)
         if has_data_sizes:
-            differing = {
-                name: text for name, text in differing.items() if name not in ("agents", "resources")
-            }
+            sizes = ["agents", "resources"]
+            if has_boards(config.model) and trained.observation_shape[1:] == other.observation_shape[1:]:
+                sizes.append("observations")  # only the number of rows differs
+            differing = {name: text for name, text in differing.items() if name not in sizes}
         if differing:
             raise ConfigurationError(
                 f"{setting}: evaluation must use the same agents, resources, observations and actions as "

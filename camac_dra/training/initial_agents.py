@@ -23,6 +23,7 @@ _NETWORK_SETTINGS = (
     "model.num_heads",
     "model.attention_width",
     "model.aggregation",
+    "model.message_size",
 )
 
 

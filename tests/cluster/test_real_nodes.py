@@ -10,7 +10,9 @@ import time
 
 import pytest
 
+from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
+from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from tests.cluster.depot import write_depot
 from tests.cluster.jobs import (
@@ -277,6 +279,19 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
     assert summary["over_capacity"] == 0
     assert summary["deaths"] == summary["restarts"] >= 1
     assert {"dead", "agents"} in deploy.decisions()
+
+
+def test_orders_on_three_nodes_exchange_their_notes(cluster):
+    short_run = {"training.num_episodes": 8, "training.total_envs": 8, "training.evaluation_episodes": 1}
+    config = build_config("talking_shop", short_run)
+    copy_trained_run(cluster, 1, "talking", config)
+    with Deploy(cluster, "--agents_per_actor 5 --interval 0.02", run="talking") as deploy:
+        deploy.undisturbed()
+        assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
+        summary = deploy.summary()
+    assert (summary["learned_messages"], summary["missed_messages"], summary["fallbacks"]) == (6, 0, {})
+    agents = load_policy(cluster.home() / PROJECT / "runs" / "talking")
+    assert summary["episodes"][0]["makespan"] == evaluate(agents, config.held_out(), 1, 0).means()["makespan"]
 
 
 def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):

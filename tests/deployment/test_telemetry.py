@@ -51,7 +51,7 @@ def test_metrics_match_the_recorded_decisions() -> None:
         {"cpu": {"a": 0.0, "b": 2.0}},
     )
     assert "proposed by the agents, per decision: cpu 3 (actual 6)" in format_summary(summary)
-    assert "4.0 messages, 2.0 KiB per decision; 0.50 arrived late" in format_summary(summary)
+    assert "4.0 messages, 2.0 KiB per decision; 0.50 late or lost" in format_summary(summary)
     assert "2 deaths, 1 restarts, back after 3.0 s" in format_summary(summary)
 
 
@@ -69,7 +69,7 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_summary_has_default_values_before_the_first_decision() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
-    assert "arrived late" not in format_summary(summary)
+    assert "late or lost" not in format_summary(summary)
 
 
 @pytest.mark.parametrize(

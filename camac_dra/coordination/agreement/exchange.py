@@ -88,6 +88,7 @@ class Channel:
         *,
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
+        retries: bool = True,
     ) -> None:
         """Connect this process to a bus topic, on behalf of the agents that the process hosts.
 
@@ -100,6 +101,7 @@ class Channel:
             faults: the message loss and delay to inject, if any.
             clock: returns monotonic time in seconds.
             sleep: waits for a number of seconds.
+            retries: whether a message that ``faults`` drops is requested again until the wait ends.
         """
         names, self.party_of = np.unique(list(homes.values()), return_inverse=True)
         self.names: list[str] = names.tolist()
@@ -114,6 +116,7 @@ class Channel:
         self._topic = topic
         self._bus = bus
         self._sleep = sleep
+        self._retries = retries
         self._faults = faults or MessageFaults()
         self._rng = np.random.default_rng(
             [self._faults.seed, zlib.crc32(f"{topic}/{self.names[self.party]}".encode())]
@@ -165,14 +168,20 @@ class Channel:
         self._answered[
             [party for party, (seen_version, _) in received.items() if seen_version >= version]
         ] = True
-        return received
+        return self._without_losses(received)
 
     def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:
         """Return the latest message of each given party (process), without waiting for a newer one.
 
         The result maps each party's index to a (version, message) pair.
         """
-        return self._read(parties, 0, self.clock() + _RETRY_SECONDS)
+        return self._without_losses(self._read(parties, 0, self.clock() + _RETRY_SECONDS))
+
+    def _without_losses(self, received: dict[int, VersionedMessage]) -> dict[int, VersionedMessage]:
+        """Drop messages for good, unless there are retries. Their senders are still awaited."""
+        if self._retries:
+            return received
+        return {party: received[party] for party in sorted(received) if not self._is_dropped()}
 
     def _read(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
         received: dict[int, VersionedMessage] = {}
@@ -198,9 +207,12 @@ class Channel:
 
     def _draw_delay(self) -> float:
         """Sample the delay to inject into a message, in seconds. A dropped message has infinite delay."""
-        if self._faults.drop and self._rng.random() < self._faults.drop:
+        if self._retries and self._is_dropped():
             return math.inf
         return float(self._rng.exponential(self._faults.delay)) if self._faults.delay else 0.0
+
+    def _is_dropped(self) -> bool:
+        return bool(self._faults.drop) and self._rng.random() < self._faults.drop
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +229,7 @@ class CommunicationCost:
     residual: float = 0.0  # fraction of the parties whose current demand is unknown; 0 at full agreement
     learned_messages: int = 0  # messages sent, counted once per listening agent
     learned_bytes: int = 0
-    missed_messages: int = 0  # learned messages that were late, so that the previous one was used
+    missed_messages: int = 0  # learned messages that were late or lost
 
     def __add__(self, other: CommunicationCost) -> CommunicationCost:
         """Combine the costs of two exchanges that ran concurrently.

@@ -68,7 +68,7 @@ class AgentHost(Host):
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
-        self._open_exchange(self._decider.audience)
+        self._open_exchange(self._decider)
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(

@@ -25,6 +25,7 @@ from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result
+from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, clear_market
@@ -33,6 +34,7 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     AgentError,
     FleetError,
@@ -57,7 +59,8 @@ class Deployment(DecisionLoop[Summary]):
     - Applied grants never exceed a capacity.
     - A decision takes at most the message timeout plus the time spent in calls to the plant.
     - An agent that dies, hangs or returns invalid output affects only its own allocation. The other agents
-      wait for it during at most one decision.
+      wait for it during at most one decision. In a shop, a dispatching rule decides the auctions that lack
+      its bid.
     - Shadow mode never writes to the plant.
 
     Runs on Ray. Not thread-safe.
@@ -111,6 +114,10 @@ class Deployment(DecisionLoop[Summary]):
         if env.config.has_indivisible_grants:
             load_compiled_loops()
         hosted = None if isinstance(policy, Heuristic) else policy
+        self._fallback_rule = fallback_rule(env)
+        self._quorum = options.quorum if self._fallback_rule is None else 0.0
+        if self._fallback_rule is not None and options.quorum != Options().quorum:
+            warn_once("--quorum: has no effect in a shop, where a rule decides each auction that lacks a bid")
         super().__init__(names, hosted, AgentHost, env.config, coordination, options, report, say, learning)
         self._plant_thread = PlantThread()
         self._plant_thread.stop = self._is_stopped
@@ -269,10 +276,12 @@ class Deployment(DecisionLoop[Summary]):
             self._ask_agents(state),
             self.fleet.dead,
             self.plant.env.constraints.groups,
-            self.options.quorum,
+            self._quorum,
             partial(self._coordinate, state) if self._central else None,
             prices=self._num_price_levels,
         )
+        if self._fallback_rule is not None:
+            decide_incomplete_auctions(decision, self._fallback_rule, env)
         if self._clearing_prices is None:
             return decision
         return replace(decision, prices=self._clearing_prices[0])

@@ -24,7 +24,7 @@ from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, Broadcas
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.deciding import Audience, Heard, Prepared
+from camac_dra.models.deciding import Decider, Heard, Prepared, sums_messages
 from camac_dra.training.online_learning import LearnerState, OnlineSettings
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
@@ -65,6 +65,7 @@ class Host(ABC):
         self.agent_indices = np.array(spec.agents)  # (n,)
         self._policy = spec.policy
         self._mailbox = list(spec.mailboxes.values())[spec.agents[0]]
+        self._num_resources = spec.environment.num_resources
         self._bus = bus
         bus.register(self._mailbox)
         self._episode_start = 0
@@ -91,10 +92,13 @@ class Host(ABC):
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()
 
-    def _open_exchange(self, audience: Audience) -> None:
-        if audience == "neighbours":
+    def _open_exchange(self, decider: Decider) -> None:
+        if decider.audience == "neighbours":
             self._exchange = MessageExchange(self._make_channel(topic=MESSAGES), *self._neighbours())
-        elif audience == "everyone":
+        elif sums_messages(decider):  # an auction does not wait for lost notes
+            channel = self._make_channel(topic=BROADCASTS, retries=False)
+            self._exchange = BroadcastExchange(channel, self._num_resources)
+        elif decider.audience == "everyone":
             self._exchange = BroadcastExchange(self._make_channel(topic=BROADCASTS))
 
     def _exchange_messages(

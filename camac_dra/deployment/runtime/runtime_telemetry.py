@@ -117,11 +117,16 @@ def runtime_lines(summary: Any, results: Mapping[str, str]) -> dict[str, str]:
         + recovery * (summary.restarts > 0),
     }
     if summary.learned_messages:
-        lines["Exchanged"] = (
-            f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
-            f"{summary.missed_messages:.2f} arrived late"
-        )
+        lines["Exchanged"] = format_traffic(summary)
     return lines
+
+
+def format_traffic(summary: Any) -> str:
+    """Return the learned messages of a `RuntimeSummary` or `Summary` as a phrase."""
+    return (
+        f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
+        f"{summary.missed_messages:.2f} late or lost"
+    )
 
 
 def _percentile(values: Collection[float], percent: float) -> float:

@@ -171,10 +171,12 @@ class Learner(ABC, Generic[PolicyT]):
         self.policies: dict[str, PolicyT] = {
             name: move_to(policy, self.device) for name, policy in networks.items()
         }
+        # For RLlib's trainer, which has its own optimisers, a learner only checks the settings.
+        optimizer = config.training.optimizer if config.training.trainer == "own" else "adam"
         self.optimizers = {
             name: Optimizer(
                 policy,
-                config.training.optimizer,
+                optimizer,
                 config.model.learning_rate,
                 config.training.grad_clip,
                 parts=self.parts(policy),

@@ -409,12 +409,20 @@ def _seed_actions(policy: RequestPolicy, seed: int) -> None:
 
 
 def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int, int]:
-    """Return the number of learned messages to neighbours per decision, and their total size in bytes."""
+    """Return the learned messages per decision and their bytes, if each agent has a process of its own."""
     if isinstance(policy, Heuristic):
         return 0, 0
     from camac_dra.models.acting import JointPolicy
 
-    if not isinstance(policy, JointPolicy) or (decider := policy.decider()).audience != "neighbours":
+    if not isinstance(policy, JointPolicy):
+        return 0, 0
+    decider = policy.decider()
+    if policy.has_boards:
+        count = env.num_agents * (env.num_agents - 1)
+        boards = decider.prepare(env.observations[:1]).message
+        assert boards is not None
+        return count, count * env.num_resources * boards[0, 0, 0].nbytes
+    if decider.audience != "neighbours":
         return 0, 0
     neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
     count = int((neighbors >= 0).sum())

@@ -21,6 +21,7 @@ UNTRAINED_DESCRIPTION = "the same agents with their starting weights"
 UNTRAINED_HEADLINE = "They do not beat untrained agents."
 PRETRAINED = "pretrained"  # the row of the agents in ``training.initial_checkpoint``
 PRETRAINED_DESCRIPTION = "the agents before adapting"
+NO_MESSAGES = "no_messages"  # the row of talking agents that hear nobody
 _MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
 _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"

@@ -184,6 +184,7 @@ class Config(Section):
         ignored |= {} if built_in else self._settle_neighbours()
         if built_in and self.coordination.protocol != "none":
             self._factor_dqn_by_resource()
+        ignored |= self._settle_optimizer()
         for condition in If:
             for path, reason in ({} if self._is_open(condition) else self._unused(condition)).items():
                 ignored[path] = reason
@@ -191,6 +192,14 @@ class Config(Section):
         if built_in:
             self._apply_protocol_defaults()
         return {path: reason for path, reason in ignored.items() if path not in derived}
+
+    def _settle_optimizer(self) -> dict[str, str]:
+        """Reset an optimiser that only this project's trainer has if RLlib trains, and return the reason."""
+        if self.training.trainer == "own" or self.training.optimizer in ("adam", "muon"):
+            return {}
+        ignored = {"training.optimizer": self.without_effect("training.optimizer", "training.trainer")}
+        self._set("training.optimizer", "adam")
+        return ignored
 
     def _settle_neighbours(self) -> dict[str, str]:
         """Reset a third-party environment's topology unless the network reads it, and return the reasons.

@@ -83,7 +83,7 @@ class If(Enum):
     HEADS = "model.network", "is", "attention", "gnn", "communication"
     ATTENDS = "model.network", "is", "attention", "communication"
     GNN = "model.network", "is", "gnn"
-    COMMUNICATES = "model.network", "is", "communication"
+    COMMUNICATES = "model.network", "is", "communication", "boards"
     CUSTOM_NETWORK = "model.network", "is", _DOTTED
     # Credit and agreement
     NOT_FAIRNESS = "environment.reward_function", "is not", "fairness"

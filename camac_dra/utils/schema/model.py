@@ -23,10 +23,12 @@ NETWORKS = {  # trained by PPO; to add one, write its module and list it here
     "gnn": "camac_dra.models.networks.graph.GraphNeuralNetwork",
     "communication": "camac_dra.models.networks.communication.CommunicationNetwork",
     "choice": "camac_dra.models.networks.choice.ChoiceNetwork",
+    "boards": "camac_dra.models.networks.boards.BoardNetwork",
 }
 KNOWN_MODELS = ChainMap(NETWORKS, {name: spec.learner for name, spec in ALGORITHM_SPECS.items()})
 ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
-_OBSERVATION_TYPES = {**dict.fromkeys(ENTITY_MODELS, "graph"), "choice": "field"}  # that networks require
+# The observations that networks require
+_OBSERVATION_TYPES = {**dict.fromkeys(ENTITY_MODELS, "graph"), "choice": "field", "boards": "field"}
 
 Share = Annotated[float, Field(gt=0, le=1)]
 
@@ -46,7 +48,8 @@ class ModelConfig(Section):
         "Choose the model: actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a "
         "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), "
         "communication (PPO; agents observe themselves and their neighbours' learned messages), choice "
-        "(PPO; for scenarios with one row of features per action), dqn (discrete and multi_discrete "
+        "(PPO; for scenarios with one row of features per action), boards (AuctionPPO; orders that know only "
+        "their own routes post learned notes), dqn (discrete and multi_discrete "
         "actions), vdn or qmix (DQN on the value of the whole team), sac (continuous actions), "
         "market (agents learn the value of waiting, and trade), "
         "auction (agents learn the value of winning; the highest bid takes all), evolution (evolution "
@@ -100,7 +103,7 @@ class ModelConfig(Section):
         If.GNN,
     )
     message_size: Count = setting(
-        8, "Set the length of the message vector that an agent sends to a neighbour.", If.COMMUNICATES
+        8, "Set the length of a message to a neighbour, or of a note on a board.", If.COMMUNICATES
     )
     options: dict[str, Any] = setting(
         dict,

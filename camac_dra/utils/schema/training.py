@@ -107,6 +107,12 @@ class TrainingConfig(Section):
         "environments are rounded up to a multiple of it.",
         If.AUCTIONS,
     )
+    scale_by_problem: bool = setting(
+        False,
+        "Divide each problem's advantages by the spread of its returns, so that problems of different sizes "
+        "count alike. Order books always do.",
+        If.AUCTIONS,
+    )
     num_learners: CountOrZero = setting(
         0,
         "Set the number of learner processes, each of which uses num_gpus. With 0, the main process does "
@@ -148,8 +154,10 @@ class TrainingConfig(Section):
         If.NOT_POLICY_GRADIENT,
         resumable=True,
     )
-    optimizer: Literal["adam", "sgd", "rmsprop", "adamw"] = setting(
-        "adam", "Choose the optimiser.", If.OWN_TRAINER
+    optimizer: Literal["adam", "sgd", "rmsprop", "adamw", "muon"] = setting(
+        "adam",
+        "Choose the optimiser. RLlib's trainer uses adam, and its AuctionPPO alone also has muon, which "
+        "orthogonalises the updates of weight matrices.",
     )
     learning_rate_schedule: Literal["constant", "linear", "exponential", "cosine"] = setting(
         "linear",
@@ -325,10 +333,14 @@ class TrainingConfig(Section):
         """Check the settings that depend on each other.
 
         Early stopping requires an ``evaluation_interval``. ``min_workers`` must not exceed ``num_workers``,
-        and ``epsilon_end`` must not exceed ``epsilon_start``. Only AuctionPPO takes initial weights.
+        and ``epsilon_end`` must not exceed ``epsilon_start``. Only AuctionPPO has initial weights and Muon.
         """
-        if self.initial_checkpoint is not None and (self.trainer, self.algorithm) != ("rllib", AUCTION_PPO):
-            yield "initial_checkpoint", f"must be null unless trainer is rllib and algorithm is {AUCTION_PPO}"
+        if (self.trainer, self.algorithm) != ("rllib", AUCTION_PPO):
+            unless = f"unless trainer is rllib and algorithm is {AUCTION_PPO}"
+            if self.initial_checkpoint is not None:
+                yield "initial_checkpoint", f"must be null {unless}"
+            if self.optimizer == "muon":
+                yield "optimizer", f"cannot be muon {unless}"
         if self.early_stopping and self.evaluation_interval is None:
             yield "evaluation_interval", "is required when early_stopping is true"
         if (self.min_workers or 0) > self.num_workers:

@@ -8,6 +8,7 @@ import torch
 from camac_dra.apps.shop.scheduling.passes import Agents
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import find_checkpoint
+from camac_dra.models.deciding import decide_together
 from camac_dra.models.distributions import ScoreHead
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.utils.errors import CheckpointError
@@ -35,16 +36,18 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
     ):
         raise CheckpointError(
             f"{checkpoint}: holds no agents that bid for machines. Pass a run of --config job_shop, "
-            "order_book or own_shop that was trained with AuctionPPO on observation_type field"
+            "talking_shop, order_book or own_shop that was trained with AuctionPPO on observation_type field"
         )
 
     @torch.no_grad()
     def scores(features: np.ndarray) -> np.ndarray:
-        result = actor(torch.from_numpy(features))[0].numpy()
+        if policy.has_boards:
+            result = decide_together(actor.make_decider(), features)[..., 0]
+        else:
+            result = actor(torch.from_numpy(features))[0].numpy()
         if not np.isfinite(result).all():
             raise CheckpointError(f"{checkpoint}: the agents' bids are not finite")
         return result
 
-    return Agents(
-        scores, problem.dynamics.kind == "job_shop", tuple(policy.caveats), problem.dynamics.options
-    )
+    is_plain = problem.dynamics.kind == "job_shop"
+    return Agents(scores, is_plain, tuple(policy.caveats), problem.dynamics.options, policy.has_boards)

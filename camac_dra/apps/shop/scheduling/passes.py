@@ -20,11 +20,15 @@ from camac_dra.environment.scenarios.job_shop.order_book.auctions import open_bo
 from camac_dra.environment.scenarios.job_shop.order_book.features import describe_round
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule, play_rule
 from camac_dra.environment.scenarios.job_shop.order_book.survey import Book
+from camac_dra.environment.scenarios.job_shop.own_route import describe_routes
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.shop import Schedule, Shop
 
 Scores = Callable[[np.ndarray], np.ndarray]
-"""A policy, which maps the features (Q, X) of bids to their scores (Q,)."""
+"""A policy, which maps the features (Q, X) of bids to their scores (Q,).
+
+That of talking agents maps the routes of all orders (B, orders, operations, X) to scores (B, orders).
+"""
 
 
 @dataclass(frozen=True)
@@ -35,12 +39,14 @@ class Agents:
         plain: whether they come from the ``job_shop`` scenario, and so observe only routes and times.
         caveats: warnings about their training.
         options: those of their run's scenario.
+        talk: whether they observe only their own routes, and each other's notes.
     """
 
     scores: Scores
     plain: bool
     caveats: tuple[str, ...] = ()
     options: Mapping[str, Any] = field(default_factory=dict)
+    talk: bool = False
 
 
 def rules_for(shop: Shop) -> dict[str, Rule]:
@@ -70,10 +76,14 @@ def agent_passes(shop: Shop, agents: Agents, noise: np.ndarray, rng: np.random.G
     def bids(features: np.ndarray, bidding: np.ndarray) -> np.ndarray:
         values = np.full(bidding.shape, -np.inf)
         passes = np.nonzero(bidding)[0]
-        values[bidding] = agents.scores(features[bidding]) + noise[passes] * rng.gumbel(size=len(passes))
+        scores = agents.scores(features)[bidding] if agents.talk else agents.scores(features[bidding])
+        values[bidding] = scores + noise[passes] * rng.gumbel(size=len(passes))
         return values
 
-    world = (_play_job_shop if agents.plain else _play_order_book)(shop, len(noise), bids)
+    if agents.plain:
+        world = _play_job_shop(shop, len(noise), bids, describe_routes if agents.talk else describe_bidders)
+    else:
+        world = _play_order_book(shop, len(noise), bids)
     return [schedule_of(world, index, shop) for index in range(len(noise))]
 
 
@@ -88,7 +98,9 @@ def _play_order_book(shop: Shop, count: int, bids: Callable[..., np.ndarray]) ->
     return world
 
 
-def _play_job_shop(shop: Shop, count: int, bids: Callable[..., np.ndarray]) -> World:
+def _play_job_shop(
+    shop: Shop, count: int, bids: Callable[..., np.ndarray], describe: Callable[..., np.ndarray]
+) -> World:
     if len(shop.first_option) < len(shop.time):
         raise CapabilityError(
             "--checkpoint: job shop agents cannot choose between machines, as these orders require. Omit it, "
@@ -98,7 +110,7 @@ def _play_job_shop(shop: Shop, count: int, bids: Callable[..., np.ndarray]) -> W
     size = len(shop.orders), len(shop.machines)
     world = plain_auctions.open_shops([plain] * count, [shop.time] * count, 0.0, *size)
     while (bidding := world["bidding"]).any():
-        values = bids(describe_bidders(plain_auctions.view_of(world), bidding), bidding)
+        values = bids(describe(plain_auctions.view_of(world), bidding), bidding)
         world = plain_auctions.run_to_next_auction(world, _highest_bidders(world, values), min_bidders=2)
     return world
 

@@ -13,16 +13,16 @@ from typing import Any, ClassVar
 
 import numpy as np
 
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics_api import Records
+from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop.auctions import open_shops, run_to_next_auction, view_of
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
-from camac_dra.environment.scenarios.job_shop.instances import (
-    Settings,
-    machine_names,
-)
+from camac_dra.environment.scenarios.job_shop.instances import Settings, machine_names
+from camac_dra.environment.scenarios.job_shop.own_route import NUM_ROUTE_COLUMNS, describe_routes
 from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
 from camac_dra.environment.state import EnvironmentState
@@ -36,6 +36,7 @@ class JobShop(ShopScenario):
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, FirstInFirstOut, MostWork, FlowDueDate, TabuPlanner)
+    fallback_rules = (FlowDueDate,)
     num_features = len(FEATURES)
     closing_advice = (
         "Next, schedule your own orders (a table of order,machine,time)",
@@ -80,6 +81,14 @@ class JobShop(ShopScenario):
         """Return the options of random shops, if a file replaces them."""
         return () if cls.options_of(problem).orders is None else ("shapes", "bottleneck_share")
 
+    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
+        """Give an order that observes its own route a row for each operation of the longest one."""
+        super().__init__(problem, constraints, num_envs)
+        if self.settings.observation == OWN_ROUTE:
+            lengths = [int(shop.position.max()) + 1 for shop in self._file]
+            self.num_choices = max(lengths or [machines for _, machines in self.settings.shapes])
+            self.num_features = NUM_ROUTE_COLUMNS
+
     def _open(self, numbers: Sequence[int], rng: np.random.Generator) -> tuple[list[Shop], World]:
         shops, real_times = self.settings.draw(self._file, numbers, rng)
         floor = open_shops(shops, real_times, self.settings.sigma, self.num_agents, self.num_resources)
@@ -93,8 +102,11 @@ class JobShop(ShopScenario):
         return Offer(at_next_machine(world, world["bidding"]), order=world["running"] * 1.0)
 
     def features(self, state: EnvironmentState) -> np.ndarray:
-        """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
-        return describe_bidders(view_of(state.world), state.world["bidding"])
+        """Return the `FEATURES` or the routes. The offer has neither, since baselines do not need them."""
+        shops, bidding = view_of(state.world), state.world["bidding"]
+        if self.num_choices is None:
+            return describe_bidders(shops, bidding)
+        return describe_routes(shops, bidding, self.num_choices)
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
         """Hand the machines to the winners, and advance to the next auction.

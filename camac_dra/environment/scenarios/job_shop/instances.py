@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
-from typing import Annotated, ClassVar
+from typing import Annotated, ClassVar, Literal
 
 import numpy as np
 from pydantic import Field
@@ -24,7 +24,7 @@ Shape = Annotated[list[Count], Field(min_length=2, max_length=2)]
 
 
 class Settings(ShopSettings):
-    """The options of the job shop: its orders, the uncertainty of their times, and the planner's budget."""
+    """The options of the job shop: its orders, their times and observations, and the planner's budget."""
 
     plain: ClassVar[bool] = True
 
@@ -36,6 +36,10 @@ class Settings(ShopSettings):
         description="Give this share of the random shops one machine that is much slower.",
         ge=0.0,
         le=1.0,
+    )
+    observation: Literal["features", "own_route"] = Field(
+        "features",
+        description="Show a bidder hand-made features of the whole shop, or every order only its own route.",
     )
     tabu_moves: CountOrZero = Field(DEFAULT_MOVES, description="Set the tabu search's moves per shop.")
     replanning_moves: CountOrZero = Field(

@@ -17,11 +17,11 @@ from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.models.run_status import STARTING_WEIGHTS
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, merge_replays
 from camac_dra.training.evaluation.ledger import Ledger, strongest
-from camac_dra.training.evaluation.verdict import PRETRAINED, UNTRAINED, Verdict
+from camac_dra.training.evaluation.verdict import NO_MESSAGES, PRETRAINED, UNTRAINED, Verdict
 
 TRAINED = JointPolicy.name
 LEARNING = "learning"
-AGENTS = (STARTING_WEIGHTS, UNTRAINED, PRETRAINED, TRAINED, LEARNING)  # never baselines
+AGENTS = (STARTING_WEIGHTS, UNTRAINED, PRETRAINED, NO_MESSAGES, TRAINED, LEARNING)  # never baselines
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
 _MIN_DAYS = 2  # for a breakdown by day

@@ -34,6 +34,7 @@ from camac_dra.training.evaluation.tasks.baseline_results import (
 )
 from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.verdict import (
+    NO_MESSAGES,
     PRETRAINED,
     PRETRAINED_DESCRIPTION,
     UNTRAINED,
@@ -151,7 +152,8 @@ class AllocationTask(Task):
             learning = LearningPolicy(policy)
         has_untrained = has_starting_weights(policy)
         pretrained, left_out = self._plan_pretrained(policy, run)
-        num_agent_rows = 1 + (learning is not None) + has_untrained + (pretrained is not None)
+        unheard = self._plan_without_messages(policy)
+        num_agent_rows = 1 + has_untrained + sum(row is not None for row in (learning, pretrained, unheard))
         expect_stages(num_agent_rows + len(self.baseline_jobs(heuristics)))
         begin_stage(policy.name)
         trained = _plan(policy, partial(evaluate_held_out, policy, self.config))
@@ -180,6 +182,9 @@ class AllocationTask(Task):
         if pretrained is not None:
             begin_stage(PRETRAINED)
             results.append(replace(pretrained(), name=PRETRAINED, description=PRETRAINED_DESCRIPTION))
+        if unheard is not None:
+            begin_stage(NO_MESSAGES)
+            results.append(unheard())
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
@@ -224,6 +229,15 @@ class AllocationTask(Task):
             agents.action_mode = mode
             planned.append(_plan(agents, partial(evaluate_held_out, agents, self.config)))
         return planned
+
+    def _plan_without_messages(self, policy: RequestPolicy) -> Planned[EvaluationResult] | None:
+        """Plan the evaluation of agents that talk through boards, with all their messages dropped."""
+        from camac_dra.models.acting import JointPolicy
+        from camac_dra.training.evaluation.without_messages import WithoutMessages
+
+        if not (isinstance(policy, JointPolicy) and policy.has_boards):
+            return None
+        return _plan(policy, partial(evaluate_held_out, WithoutMessages(policy), self.config))
 
     def _plan_pretrained(
         self, policy: RequestPolicy, run: str

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
@@ -44,6 +45,18 @@ class SchedulingTask(AllocationTask):
     def describe_episodes(self) -> str:
         """Omit the length, which depends on the bids."""
         return f"{self.config.training.num_episodes} episodes"
+
+    def check_env(self, env: VectorMultiAgentEnvironment) -> None:
+        """Refuse a network that cannot read routes of any length."""
+        from camac_dra.models.factory import has_boards
+
+        observation = getattr(_options(self.config.environment), "observation", None)
+        if observation == OWN_ROUTE and not has_boards(self.config.model):
+            raise ConfigurationError(
+                f"model.type: must be boards or a BoardModel if the orders observe their {OWN_ROUTE}, got "
+                f"{self.config.model.type!r}. Start from --config talking_shop"
+            )
+        super().check_env(env)
 
     def baseline_kind(self, name: str) -> BaselineKind:
         """Call a central planner a search, as the table does."""

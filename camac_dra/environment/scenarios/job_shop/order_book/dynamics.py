@@ -47,6 +47,7 @@ class OrderBook(ShopScenario):
         baselines.MostWorkRemaining,
         baselines.LocalSearch,
     )
+    fallback_rules = (baselines.Expert, baselines.MostWorkRemaining)
     num_features = len(FEATURES)
     has_uneven_returns = True
     closing_advice = (

@@ -1,0 +1,68 @@
+"""The observation of an order that knows only its own route, in the layout of `board_rows`.
+
+Times are in units of the shop's mean operation time. The offsets and scales centre the features of small
+shops.
+
+Axes: B environments, N orders, L operations per order, X columns.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from camac_dra.environment.observations.board_rows import NUM_MARKERS
+from camac_dra.environment.scenarios.job_shop.outlook import ShopView
+from camac_dra.utils.compilation import compiled
+
+ROUTE_FEATURES = {
+    "time": "the operation's time, or its expected rest if it is running, minus 1",
+    "head": "the order's work before it",
+    "tail": "the order's work after it",
+    "nearness": "falls steeply with the head",
+    "finality": "falls steeply with the tail",
+    "position": "the number of operations that have to start before it",
+    "remaining": "the number of operations from it to the route's end",
+    "is_next": "whether it is the next to start",
+    "is_running": "whether it is running",
+}
+NUM_ROUTE_COLUMNS = len(ROUTE_FEATURES) + NUM_MARKERS
+_ROW = np.dtype([(name, np.float32) for name in (*ROUTE_FEATURES, "machine", "at_stake", "valid")])
+_SCALE = 4.0  # a typical head, tail or number of operations
+
+
+def describe_routes(shops: ShopView, bidding: np.ndarray, num_rows: int | None = None) -> np.ndarray:
+    """Return each order's unfinished operations (B, N, num_rows, X), in route order.
+
+    ``bidding`` (B, N) marks the orders whose next operation is at stake. ``num_rows`` is at least the
+    length of the longest route.
+    """
+    num_rows = max(num_rows or 0, int(shops.length.max()))
+    observations = np.zeros((*bidding.shape, num_rows, NUM_ROUTE_COLUMNS), np.float32)
+    _describe_routes(shops, bidding, observations.view(_ROW))
+    return observations
+
+
+@compiled
+def _describe_routes(shops: ShopView, bidding: np.ndarray, rows: np.ndarray) -> None:
+    for env, order in np.ndindex(bidding.shape):
+        upcoming, length = shops.begun[env, order], shops.length[env, order]
+        rest = shops.arrival[env, order]
+        first = upcoming - 1 if rest > 0.0 and upcoming > 0 else upcoming
+        head = 0.0
+        for step in range(first, length):
+            time = rest if step < upcoming else shops.time[env, order, step]
+            tail = shops.work[env, order, step + 1]
+            row = rows[env, order, step - first, 0]
+            row.time = time - 1.0
+            row.head = head / _SCALE - 1.0
+            row.tail = tail / _SCALE - 1.0
+            row.nearness = 3.0 / (1.0 + head) - 1.0
+            row.finality = 3.0 / (1.0 + tail) - 1.0
+            row.position = (step - upcoming) / _SCALE - 1.0
+            row.remaining = (length - step) / _SCALE - 1.0
+            row.is_next = 2.0 * (step == upcoming)
+            row.is_running = 2.0 * (step < upcoming)
+            row.machine = shops.route[env, order, step]
+            row.at_stake = bidding[env, order] and step == upcoming
+            row.valid = 1.0
+            head += time

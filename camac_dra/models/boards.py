@@ -1,0 +1,191 @@
+"""Agents that post learned notes on boards, and read the boards before they bid.
+
+A board is the plain sum of its notes. A process can therefore add up its own agents' notes, and send one
+array however many agents it holds. Observations have the layout of `board_rows`. A *step* is one environment
+at one decision.
+
+Axes: S steps, n agents, L rows per agent, X columns, F features, P rows without padding, M boards per step,
+K boards with notes, C numbers per note, Q bidders, R rows of bidders.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from collections.abc import Callable
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, NamedTuple
+
+import numpy as np
+import torch
+from torch import nn
+from torch.func import functional_call
+
+from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, NUM_MARKERS, VALID
+from camac_dra.models.base import BaseModel
+from camac_dra.models.deciding import Audience, Decider, Heard, Prepared, decide_together
+from camac_dra.models.devices import device_of
+from camac_dra.utils.errors import ModelError
+
+
+class Reading(NamedTuple):
+    """What Q bidders know: the boards of their steps, and their own rows. Nothing is padded.
+
+    Attributes:
+        boards: (K, C) the sum of the notes on each board that has any.
+        step: (K,) each board's step, in ascending order.
+        features: (R, F) those of the bidders' own rows.
+        board: (R,) each row's index into ``boards``.
+        bidder: (R,) each row's bidder.
+        at_stake: (Q,) the index of the row that each bidder bids for.
+    """
+
+    boards: torch.Tensor
+    step: torch.Tensor
+    features: torch.Tensor
+    board: torch.Tensor
+    bidder: torch.Tensor
+    at_stake: torch.Tensor
+
+
+class BoardModel(BaseModel):
+    """The base class of networks whose agents talk through boards. Implement `notes` and `scores`.
+
+    ``AuctionPPO`` trains both, since the gradient flows from the bids through the boards into the notes.
+    ``input_size`` is F, and ``output_size`` is 1. Training computes in float32. Trained agents decide in
+    float64, so that the order in which processes add their notes changes no bid.
+    """
+
+    @abstractmethod
+    def notes(self, features: torch.Tensor) -> torch.Tensor:
+        """Map the features (P, F) of rows to their notes (P, C). A note must depend on its row alone."""
+
+    @abstractmethod
+    def scores(self, reading: Reading) -> torch.Tensor:
+        """Return the scores (Q,). One must depend only on its bidder's rows and on its step's boards."""
+
+    def forward(self, state: torch.Tensor) -> torch.Tensor:
+        """Return the scores (n, 1) for the observations (n, L, X) of one step; 0 without a bid."""
+        outputs = decide_together(BoardDecider(self), state.detach().cpu().numpy()[None])
+        return torch.from_numpy(outputs[0]).to(state)
+
+    def make_decider(self, actor: Any) -> Decider:
+        """Return the decider with which the agents address everyone."""
+        return BoardDecider(self)
+
+
+def sum_by(values: torch.Tensor, index: torch.Tensor, count: int) -> torch.Tensor:
+    """Add up the rows of ``values`` (P, C) that share an ``index`` (P,), into (count, C)."""
+    return values.new_zeros(count, values.shape[1]).index_add_(0, index, values)
+
+
+def board_model_of(actor: Any) -> BoardModel | None:
+    """Return an `Actor`'s network if its agents talk through boards."""
+    model = getattr(getattr(actor, "torso", None), "model", None)
+    return model if isinstance(model, BoardModel) else None
+
+
+def without_padding(observations: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Return the rows (P, X) of observations (S, n, L, X), and each one's index among the S * n agents."""
+    rows = observations.reshape(-1, observations.shape[-1])
+    valid = np.flatnonzero(rows[:, VALID] > 0.0)
+    return rows.take(valid, axis=0), valid // observations.shape[-2]
+
+
+def post_notes(model: BoardModel, rows: torch.Tensor, step: torch.Tensor, num_steps: int) -> torch.Tensor:
+    """Return the boards (S, M, C + 1) with the notes of ``rows`` (P, X). The last column counts the notes.
+
+    M reaches to the last board that has a note.
+    """
+    if model.training:
+        model.eval()  # see `EvaluationMode`
+    notes = model.notes(rows[:, :-NUM_MARKERS])
+    if notes.ndim != 2 or len(notes) != len(rows):
+        raise _shape_error(model, "notes", f"({len(rows)}, size)", notes)
+    board = rows[:, BOARD].long()
+    num_boards = int(board.max()) + 1 if len(board) else 1
+    index = step * num_boards + board
+    sums = sum_by(notes, index, num_steps * num_boards)
+    counts = torch.bincount(index, minlength=len(sums))
+    return torch.cat([sums, counts[:, None].to(sums)], dim=1).unflatten(0, (num_steps, num_boards))
+
+
+def read_boards(
+    model: BoardModel, boards: torch.Tensor, rows: torch.Tensor, step: torch.Tensor, bidder: torch.Tensor
+) -> torch.Tensor:
+    """Return the scores (Q,), given the bidders' ``rows`` (R, X) with their ``step`` and ``bidder`` (R,)."""
+    num_boards = boards.shape[1]
+    flat = boards.flatten(0, 1)
+    has_notes = flat[:, -1] > 0.0
+    used = has_notes.nonzero()[:, 0]
+    index_among_used = has_notes.cumsum(0) - 1
+    reading = Reading(
+        boards=flat[:, :-1].index_select(0, used),
+        step=used // num_boards,
+        features=rows[:, :-NUM_MARKERS],
+        board=index_among_used[step * num_boards + rows[:, BOARD].long()],
+        bidder=bidder,
+        at_stake=rows[:, AT_STAKE].nonzero()[:, 0],
+    )
+    scores = model.scores(reading)
+    if scores.shape != reading.at_stake.shape:
+        raise _shape_error(model, "scores", f"({len(reading.at_stake)},)", scores)
+    return scores
+
+
+def _shape_error(model: BoardModel, method: str, expected: str, actual: torch.Tensor) -> ModelError:
+    name = type(model).__name__
+    return ModelError(f"{name}.{method} must return the shape {expected}, got {tuple(actual.shape)}")
+
+
+@dataclass(frozen=True)
+class BoardDecider:
+    """The decision of some agents of a `BoardModel`. Their one message is the sum of their notes."""
+
+    model: BoardModel
+    audience: Audience = "everyone"
+    sums_messages = True
+
+    @torch.no_grad()
+    def prepare(self, observations: np.ndarray) -> Prepared:
+        """Return the boards (S, 1, M, C + 1) that the notes of observations (S, n, L, X) add up to."""
+        num_steps, num_agents = observations.shape[:2]
+        rows, agent = without_padding(observations)
+        boards = self._in_float64(post_notes, rows.astype(np.float64), agent // num_agents, num_steps)
+        is_bidder = np.zeros(num_steps * num_agents, bool)
+        is_bidder[agent[rows[:, AT_STAKE] > 0.0]] = True
+        own = is_bidder[agent]
+        return Prepared((rows[own], agent[own], is_bidder.reshape(num_steps, num_agents)), boards[:, None])
+
+    @torch.no_grad()
+    def act(self, prepared: Prepared, heard: Heard) -> np.ndarray:
+        """Return the scores (S, n, 1), given the boards of all senders that were heard; 0 without a bid."""
+        rows, agent, is_bidder = prepared.inputs
+        scores = np.zeros(is_bidder.shape)
+        if len(rows):
+            boards = heard.messages.sum(axis=1)
+            step = agent // is_bidder.shape[1]
+            bidder = is_bidder.cumsum()[agent] - 1
+            scores[is_bidder] = self._in_float64(read_boards, boards, rows.astype(np.float64), step, bidder)
+        return scores[..., None]
+
+    def _in_float64(self, function: Callable[..., torch.Tensor], *arguments: Any) -> np.ndarray:
+        """Return ``function(model, *arguments)`` for arrays, with the model's weights in float64."""
+        device = device_of(self.model)
+        call = _Call(self.model, function)
+        state = chain(call.named_parameters(), call.named_buffers())
+        weights = {name: value.double() for name, value in state if value.is_floating_point()}
+        tensors = tuple(torch.as_tensor(each, device=device) for each in arguments)
+        return functional_call(call, weights, tensors).cpu().numpy()
+
+
+class _Call(nn.Module):
+    """A function of a model as a module, since `functional_call` runs only ``forward``."""
+
+    def __init__(self, model: BoardModel, function: Callable[..., torch.Tensor]) -> None:
+        super().__init__()
+        self.model = model
+        self._function = function
+
+    def forward(self, *arguments: torch.Tensor) -> torch.Tensor:
+        return self._function(self.model, *arguments)

@@ -1,0 +1,52 @@
+# yaml-language-server: $schema=schema.json
+# The job shop with orders that know only their own routes. Each posts learned notes on the boards of its
+# machines, and reads the boards before it bids. The test is Taillard's 80 shops. See docs/talking_shop.md.
+
+environment:
+  agent_prefix: order
+  dynamics:
+    kind: job_shop
+    options:
+      observation: own_route
+      shapes: [[10, 10], [14, 8], [24, 6]]  # small shops teach faster; the tall one prepares for large shops
+      bottleneck_share: 0.1
+      evaluation:
+        orders: builtin:job_shop/taillard.csv.gz
+  mechanism: highest_bid
+  contention: 0.0
+  holding_cost: 0.0
+  observation_type: field
+
+model:
+  type: boards
+  message_size: 32
+  hidden_sizes: [32, 64]
+  activation: relu
+  learning_rate: 0.008
+  gamma: 1.0
+
+training:
+  trainer: rllib
+  algorithm: AuctionPPO
+  optimizer: muon
+  scale_by_problem: true
+  normalize_observations: false
+  num_episodes: 14400
+  total_envs: 120
+  batch_size: 4096
+  num_epochs: 1
+  entropy_coeff: 0.06
+  evaluation_interval: 10
+  evaluation_episodes: 128  # random shops per validation, and the most shops of the test
+  evaluation_time_limit: 900  # tabu search replans thousands of times if sigma is set
+
+coordination:
+  message_timeout: 30.0  # notes are awaited for 8 % of it, which many actors on few cores need
+  sync_interval: 1000000  # orders share nothing but their notes
+
+sizes:
+  full:
+    training:
+      num_episodes: 57600
+      evaluation_interval: 24
+      evaluation_episodes: 384

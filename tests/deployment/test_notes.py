@@ -1,0 +1,137 @@
+"""Deployed shops: notes on the message bus, and the rule that stands in for missing bids."""
+
+from concurrent.futures import ThreadPoolExecutor
+from copy import deepcopy
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.agreement import MessageFaults
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.allocation_host import AgentHost
+from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, OUTDATED, Decision, DecisionInputs
+from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.host import HostSpec
+from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
+from camac_dra.environment.dynamics_api import fit_to_data
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.without_messages import WithoutMessages
+from camac_dra.utils.config.config_loader import build_config
+from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
+from tests.talking import OPTIONS, random_agents, talking_config
+
+
+def play_on_a_local_bus(config, agents, per_process, drop=0.0):
+    """Return the schedule of hosts that run in threads, and each host's cost in each decision."""
+    plant = SimulatedPlant(fit_to_data(config.environment), 0)
+    names = plant.env.agent_ids
+    groups = [
+        np.arange(len(names))[first : first + per_process] for first in range(0, len(names), per_process)
+    ]
+    mailboxes = {names[agent]: names[group[0]] for group in groups for agent in group}
+    settings = plant.env.config, config.coordination
+    faults = MessageFaults(drop=drop)
+    costs = []
+    with MessageBus(backend="local") as bus, ThreadPoolExecutor(len(groups)) as pool:
+        specs = [HostSpec(tuple(group), *settings, deepcopy(agents), mailboxes, faults) for group in groups]
+        hosts = [AgentHost(spec, bus) for spec in specs]
+        while not plant.env.schedules:
+            state = plant.observe()
+            inputs = [DecisionInputs(state.of(group), 600.0) for group in groups]
+            answers = list(pool.map(AgentHost.decide, hosts, inputs))
+            plant.apply(plant.allocate(np.concatenate([answer.requests for answer in answers])))
+            costs += [answer.cost for answer in answers]
+    return plant.env.schedules[0].spans, costs
+
+
+def evaluated(policy, config):
+    return evaluate(policy, config, 1, 0).schedules[0].spans
+
+
+@pytest.mark.parametrize("per_process", [1, 3, 7])
+@pytest.mark.parametrize("shop", ["random", "ragged", "twins"])
+def test_any_division_into_processes_gives_the_schedule_of_evaluate(shop, per_process, tmp_path):
+    twins = "".join(f"{order},{machine},3\n" for order in range(7) for machine in "abca")
+    (tmp_path / "twins.csv").write_text("order,machine,time\n" + twins)
+    awkward_orders(tmp_path / "ragged.csv", 1)
+    options = {"shapes": [[7, 4]], "sigma": 0.3} if shop == "random" else {"orders": f"{tmp_path}/{shop}.csv"}
+    config = talking_config(**options, **({"instances": ["s0"]} if shop == "ragged" else {}))
+    agents = random_agents(config)
+    spans, costs = play_on_a_local_bus(config, agents, per_process)
+    np.testing.assert_array_equal(spans, evaluated(agents, config))
+    num_peers = (7 - 1) // per_process
+    size = fit_to_data(config.environment).num_resources * 33 * 8
+    assert {(each.learned_messages, each.learned_bytes, each.missed_messages) for each in costs} == {
+        (num_peers, num_peers * size, 0)
+    }
+
+
+def test_dropping_all_messages_gives_the_row_without_messages():
+    config = talking_config(shapes=[[7, 4]])
+    agents = random_agents(config)
+    spans, costs = play_on_a_local_bus(config, agents, 1, drop=1.0)
+    np.testing.assert_array_equal(spans, evaluated(WithoutMessages(agents), config))
+    assert not np.array_equal(spans, evaluated(agents, config))
+    assert {cost.missed_messages for cost in costs} == {6}
+
+
+def test_a_dropped_note_is_not_sent_again():
+    config = talking_config(shapes=[[7, 6]])
+    _, costs = play_on_a_local_bus(config, random_agents(config), 1, drop=0.3)
+    lost, sent = np.sum([(cost.missed_messages, cost.learned_messages) for cost in costs], axis=0)
+    assert lost / sent == pytest.approx(0.3, abs=0.05)
+
+
+@pytest.mark.parametrize("source", [DEAD, OUTDATED])
+def test_the_rule_decides_only_the_auctions_that_lack_a_bid(source, tmp_path):
+    rows = "a,saw,9\nb,saw,1\nb,mill,5\nc,mill,9\nd,mill,1\nd,saw,5\n"
+    (tmp_path / "shop.csv").write_text("order,machine,time\n" + rows)
+    env = VectorEnvironment(talking_config(orders=str(tmp_path / "shop.csv")).environment)
+    env.reset(0)
+    bids = env.state.offer.most[0] * np.array([[0.9], [0.6], [0.9], [0.6]])
+    decision = Decision(bids, sources=np.array([AGENTS, source, AGENTS, AGENTS], object))
+    decide_incomplete_auctions(decision, fallback_rule(env), env)
+    assert env.grants_of(decision.requests[None])[0].any(axis=1).tolist() == [False, True, True, False]
+    assert decision.sources.tolist() == [BASELINE, source, AGENTS, AGENTS]
+
+
+class Constant:
+    def actions(self, observations, agents=None):
+        return np.full((*observations.shape[:2], 1), 0.75)
+
+
+@pytest.mark.parametrize(
+    ("name", "options", "rule"),
+    [
+        ("job_shop", {"shapes": [[6, 4]]}, "fdd_mwkr"),
+        ("order_book", {"sizes": [60], "makespan_share": 0.0}, "expert"),
+        ("order_book", {"sizes": [60], "makespan_share": 1.0}, "mwkr"),
+    ],
+)
+def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, ray_cluster):
+    config = build_config(name, {f"{OPTIONS}.{key}": value for key, value in options.items()})
+    plant = SimulatedPlant(fit_to_data(config.environment), 0)
+    with Deployment(plant, Constant(), config.coordination, Options(100)) as deployment:
+        deployment._ask_agents = lambda state: {}
+        summary = deployment.run(10_000, lambda: bool(plant.env.schedules))
+    assert set(summary.fallbacks) == {"late"}
+    expected = evaluated(make_heuristic(rule, config.for_validation()), config)
+    np.testing.assert_array_equal(plant.env.schedules[0].spans, expected)
+
+
+def test_the_living_agents_keep_their_auctions_below_the_usual_quorum(ray_cluster):
+    config = talking_config(shapes=[[15, 10]])
+    plant = SimulatedPlant(fit_to_data(config.environment), 0)
+    winners = set()
+    with Deployment(plant, random_agents(config), config.coordination, Options(8)) as deployment:
+        deployment.step()
+        deployment.fleet.kill(0)
+        deployment.fleet.supervise = lambda: None  # no replacement
+        while not plant.env.schedules:
+            has_won = deployment.step().grants.any(axis=1)
+            winners.update(deployment.last_decided.sources[has_won])
+        assert "no_quorum" not in deployment.summary().fallbacks
+    assert {AGENTS, BASELINE, DEAD} <= winners

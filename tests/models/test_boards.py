@@ -1,0 +1,91 @@
+"""Networks whose agents talk through boards."""
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, VALID
+from camac_dra.models import BoardNetwork, Heard, load_model
+from camac_dra.models.deciding import decide_together
+from camac_dra.utils.errors import ModelError
+from tests.talking import after_steps, random_agents, talking_config
+
+
+class FlatNotes(BoardNetwork):
+    def notes(self, features):
+        return super().notes(features).sum(1)
+
+
+class ColumnOfScores(BoardNetwork):
+    def scores(self, reading):
+        return super().scores(reading)[:, None]
+
+
+@pytest.fixture(scope="module")
+def config():
+    return talking_config(shapes=[[9, 5], [6, 3]])
+
+
+@pytest.fixture(scope="module")
+def observations(config):
+    return after_steps(config, 4, num_envs=4).observations
+
+
+@pytest.fixture(scope="module")
+def decider(config):
+    return random_agents(config).actors[0].make_decider()
+
+
+def test_a_bid_depends_on_the_others_notes_and_only_bidders_have_scores(decider, observations):
+    together = decide_together(decider, observations)[..., 0]
+    alone = decide_together(decider, observations.reshape(-1, 1, *observations.shape[2:]))
+    is_bidder = observations[..., AT_STAKE].any(axis=2)
+    assert 0 < is_bidder.sum() < is_bidder.size
+    assert (np.abs(together - alone.reshape(together.shape))[is_bidder] > 1e-3).all()
+    assert not together[~is_bidder].any()
+
+
+def test_the_message_is_one_sum_for_any_number_of_agents(decider, observations):
+    whole = decider.prepare(observations).message
+    assert whole.shape == (4, 1, 5, 33)
+    assert whole[..., -1].sum() == observations[..., VALID].sum()
+    parts = np.zeros_like(whole)
+    for agent in range(9):
+        own = decider.prepare(observations[:, [agent]]).message
+        parts[:, :, : own.shape[2]] += own
+    np.testing.assert_allclose(parts, whole, rtol=1e-12)
+
+
+def test_scores_depend_on_no_padding_numbering_or_other_shop(decider, observations):
+    expected = decide_together(decider, observations)
+    for index, shop in enumerate(observations):
+        changed = np.pad(shop[::-1], [(0, 2), (0, 3), (0, 0)])[None]
+        changed[..., BOARD] = (20.0 - 2.0 * changed[..., BOARD]) * changed[..., VALID]
+        prepared = decider.prepare(changed)
+        empty_boards = np.pad(prepared.message, [(0, 0), (0, 1), (0, 4), (0, 0)])
+        scores = decider.act(prepared, Heard(empty_boards))
+        np.testing.assert_allclose(scores[0, 8::-1], expected[index], atol=1e-12)
+
+
+def test_agents_without_work_send_empty_boards(decider, observations):
+    prepared = decider.prepare(np.zeros_like(observations))
+    assert not prepared.message.any()
+    assert not decider.act(prepared, Heard(prepared.message)).any()
+
+
+def test_a_saved_network_scores_one_step_as_its_decider_does(decider, observations, tmp_path):
+    decider.model.save(tmp_path / "boards.pt")
+    scores = load_model(tmp_path / "boards.pt")(torch.from_numpy(observations[0]))
+    np.testing.assert_allclose(scores, decide_together(decider, observations)[0], rtol=1e-6)
+    assert {weight.dtype for weight in decider.model.parameters()} == {torch.float32}
+
+
+def test_one_agent_alone_cannot_act(config, observations):
+    with pytest.raises(ModelError, match="read each other's notes"):
+        random_agents(config).act(observations[0, 0])
+
+
+@pytest.mark.parametrize(("kind", "method"), [(FlatNotes, "notes"), (ColumnOfScores, "scores")])
+def test_a_wrong_shape_is_named_when_the_network_is_built(config, kind, method):
+    with pytest.raises(ModelError, match=rf"{kind.__name__}\.{method} must return the shape"):
+        random_agents(config.with_value("model.type", f"{__name__}.{kind.__name__}"))
