@@ -1,8 +1,8 @@
 """Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
 Examples:
-  Train job shop agents with RLlib, and run them as Ray actors (make train):
-    python -m camac_dra.run --config job_shop --deploy
+  Train a job shop's orders with RLlib, and let them talk as Ray actors:
+    python -m camac_dra.run --config talking_shop --deploy
   Plan a table of orders with the shipped agents:
     python -m camac_dra.run schedule examples/orders.csv --output plan.csv
   Adapt those agents to a shop's past orders:

@@ -47,6 +47,6 @@ coordination:
 sizes:
   full:
     training:
-      num_episodes: 57600
-      evaluation_interval: 24
+      num_episodes: 72000
+      evaluation_interval: 30
       evaluation_episodes: 384

@@ -188,7 +188,7 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
     for_any_run, with_protocol, *_ = commands(TEXTS["docs/deployment.md"])
     for words in [main_job, for_any_run, *others, *holding[:2], with_protocol]:
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
-        if {"job_shop", "own_shop", "examples/channel.yaml"} & {*words}:
+        if {"talking_shop", "job_shop", "own_shop", "examples/channel.yaml"} & {*words}:
             words += ["--training.total_envs", "8", "--training.evaluation_episodes", "1"]
         if "slurm:" in words:  # it would poll until it is stopped
             words += ["--steps", "1"]

@@ -10,6 +10,7 @@ K boards with notes, C numbers per note, Q bidders, R rows of bidders.
 
 from __future__ import annotations
 
+import threading
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -26,6 +27,8 @@ from camac_dra.models.base import BaseModel
 from camac_dra.models.deciding import Audience, Decider, Heard, Prepared, decide_together
 from camac_dra.models.devices import device_of
 from camac_dra.utils.errors import ModelError
+
+_SWAP_LOCK = threading.Lock()  # `functional_call` swaps the weights of a model, which threads may share
 
 
 class Reading(NamedTuple):
@@ -173,10 +176,11 @@ class BoardDecider:
         """Return ``function(model, *arguments)`` for arrays, with the model's weights in float64."""
         device = device_of(self.model)
         call = _Call(self.model, function)
-        state = chain(call.named_parameters(), call.named_buffers())
-        weights = {name: value.double() for name, value in state if value.is_floating_point()}
         tensors = tuple(torch.as_tensor(each, device=device) for each in arguments)
-        return functional_call(call, weights, tensors).cpu().numpy()
+        with _SWAP_LOCK:
+            state = chain(call.named_parameters(), call.named_buffers())
+            weights = {name: value.double() for name, value in state if value.is_floating_point()}
+            return functional_call(call, weights, tensors).cpu().numpy()
 
 
 class _Call(nn.Module):

@@ -1,7 +1,6 @@
 """Deployed shops: notes on the message bus, and the rule that stands in for missing bids."""
 
 from concurrent.futures import ThreadPoolExecutor
-from copy import deepcopy
 
 import numpy as np
 import pytest
@@ -16,12 +15,12 @@ from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.without_messages import WithoutMessages
 from camac_dra.utils.config.config_loader import build_config
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
 from tests.talking import OPTIONS, random_agents, talking_config
+from tests.test_readme import ROOT
 
 
 def play_on_a_local_bus(config, agents, per_process, drop=0.0):
@@ -36,7 +35,7 @@ def play_on_a_local_bus(config, agents, per_process, drop=0.0):
     faults = MessageFaults(drop=drop)
     costs = []
     with MessageBus(backend="local") as bus, ThreadPoolExecutor(len(groups)) as pool:
-        specs = [HostSpec(tuple(group), *settings, deepcopy(agents), mailboxes, faults) for group in groups]
+        specs = [HostSpec(tuple(group), *settings, agents, mailboxes, faults) for group in groups]
         hosts = [AgentHost(spec, bus) for spec in specs]
         while not plant.env.schedules:
             state = plant.observe()
@@ -107,8 +106,8 @@ class Constant:
     ("name", "options", "rule"),
     [
         ("job_shop", {"shapes": [[6, 4]]}, "fdd_mwkr"),
-        ("order_book", {"sizes": [60], "makespan_share": 0.0}, "expert"),
-        ("order_book", {"sizes": [60], "makespan_share": 1.0}, "mwkr"),
+        ("order_book", {"orders": str(ROOT / "examples/orders.csv")}, "expert"),
+        ("order_book", {"orders": str(ROOT / "examples/routes.csv")}, "mwkr"),
     ],
 )
 def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, ray_cluster):
@@ -118,7 +117,8 @@ def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, r
         deployment._ask_agents = lambda state: {}
         summary = deployment.run(10_000, lambda: bool(plant.env.schedules))
     assert set(summary.fallbacks) == {"late"}
-    expected = evaluated(make_heuristic(rule, config.for_validation()), config)
+    (kind,) = (each for each in plant.env.dynamics.heuristics if each.name == rule)
+    expected = evaluated(kind(), config)
     np.testing.assert_array_equal(plant.env.schedules[0].spans, expected)
 
 

@@ -28,6 +28,7 @@ RLLIB = {
 }
 RUNS = {
     "PPO": {**GRAPH, "model.type": "attention"},
+    "AuctionPPO": {"environment.dynamics.options.shapes": [[4, 3]], "training.fragment_length": None},
     "APPO": {**QUEUES, "training.num_episodes": 8},
     "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete", "training.num_episodes": 8},
     "DQN": {**QUEUES, "training.batch_size": 4, "training.num_envs": 4},
@@ -47,7 +48,9 @@ def assert_learned_on_the_gpu(cuda):
 def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
     settings = {**RUNS[algorithm], "training.algorithm": algorithm, "training.output_dir": str(tmp_path)}
-    config = build_config(None, {**SMALL, **RLLIB, **settings})
+    config = build_config(
+        "talking_shop" if algorithm == "AuctionPPO" else None, {**SMALL, **RLLIB, **settings}
+    )
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         assert_learned_on_the_gpu(cuda)

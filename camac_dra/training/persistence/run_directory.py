@@ -324,6 +324,7 @@ _ADDED_SETTINGS = (
     "training.clip_reward_outliers",
     "training.initial_checkpoint",
     "training.rollouts_per_problem",
+    "training.scale_by_problem",
     "training.switch_cost",
     "training.team_reward",
     "training.total_envs",

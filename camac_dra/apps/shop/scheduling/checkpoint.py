@@ -7,6 +7,7 @@ import torch
 
 from camac_dra.apps.shop.scheduling.passes import Agents
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.boards import board_model_of
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.deciding import decide_together
 from camac_dra.models.distributions import ScoreHead
@@ -41,8 +42,8 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
 
     @torch.no_grad()
     def scores(features: np.ndarray) -> np.ndarray:
-        if policy.has_boards:
-            result = decide_together(actor.make_decider(), features)[..., 0]
+        if (model := board_model_of(actor)) is not None:
+            result = decide_together(model.make_decider(actor), features)[..., 0]
         else:
             result = actor(torch.from_numpy(features))[0].numpy()
         if not np.isfinite(result).all():

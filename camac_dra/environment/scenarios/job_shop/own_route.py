@@ -65,4 +65,4 @@ def _describe_routes(shops: ShopView, bidding: np.ndarray, rows: np.ndarray) -> 
             row.machine = shops.route[env, order, step]
             row.at_stake = bidding[env, order] and step == upcoming
             row.valid = 1.0
-            head += time
+            head += float(time)

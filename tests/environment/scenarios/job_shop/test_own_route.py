@@ -24,6 +24,11 @@ def started(path, text, **options):
     return env
 
 
+def test_the_manual_lists_the_features(root):
+    page = (root / "docs/talking_shop.md").read_text("utf-8")
+    assert "".join(f"| `{name}` | {text} |\n" for name, text in ROUTE_FEATURES.items()) in page
+
+
 def test_an_order_sees_its_unfinished_operations_in_mean_times(tmp_path):
     env = started(tmp_path / "shop.csv", SHOP)
     long, short = env.observations[0]
