@@ -95,9 +95,10 @@ def test_own_code_trains(example: str, capsys: pytest.CaptureFixture[str]) -> No
 
 @uses_rllib
 def test_own_talking_network_trains_and_deploys(ray_cluster: Any, capsys: pytest.CaptureFixture[str]) -> None:
-    short_run = "--training.total_envs 8 --training.num_episodes 16 --training.evaluation_episodes 1"
+    *words, _ = arguments_of(command_of("talking.py"))  # without the number of episodes
+    short_run = "16 --training.total_envs 8 --training.evaluation_episodes 1"
     options = f"{short_run} --training.evaluation_time_limit 0 --agents_per_actor 8 --quiet"
-    assert main([*arguments_of(command_of("talking.py")), *options.split()]) == 0
+    assert main([*words, *options.split()]) == 0
     assert "Exchanged:   2.0 messages, 2.1 KiB per decision" in capsys.readouterr().out
     (shop,) = comparison()["instances"]
     (deployed,) = Path("runs").glob("*/deployed/schedule.csv")

@@ -28,7 +28,11 @@ RLLIB = {
 }
 RUNS = {
     "PPO": {**GRAPH, "model.type": "attention"},
-    "AuctionPPO": {"environment.dynamics.options.shapes": [[4, 3]], "training.fragment_length": None},
+    "AuctionPPO": {
+        "environment.dynamics.options.shapes": [[4, 3]],
+        "training.fragment_length": None,
+        "training.rollouts_per_problem": 2,
+    },
     "APPO": {**QUEUES, "training.num_episodes": 8},
     "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete", "training.num_episodes": 8},
     "DQN": {**QUEUES, "training.batch_size": 4, "training.num_envs": 4},
