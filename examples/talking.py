@@ -30,9 +30,8 @@ class Workloads(BoardModel):
 
     def scores(self, reading: Reading) -> torch.Tensor:
         """Score each bidder by the operation at stake and by the sum over its route."""
-        news = reading.boards.log1p()[
-            reading.board
-        ]  # a large shop's sums would be far from those of training
+        # Without the logarithm, a large shop's sums would be far from those of training.
+        news = reading.boards.log1p()[reading.board]
         operations = self.reader(torch.cat([reading.features, news], dim=1))
         at_stake = operations[reading.at_stake]
         route = torch.zeros_like(at_stake).index_add_(0, reading.bidder, operations.relu())

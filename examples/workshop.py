@@ -43,6 +43,7 @@ class Workshop(Dynamics):
         stops: float = Field(0.1, ge=0, lt=1, description="Set the share of hours with a stopped machine.")
 
     heuristics = (EarliestDueDate,)
+    fallback_rules = heuristics  # for the auctions of a deployment that lack a bid
     num_features = 3
     shared_metrics = ()  # TensorBoard then shows only the `figures`
 

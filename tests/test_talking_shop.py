@@ -94,6 +94,12 @@ def test_a_run_starts_from_trained_agents_and_resumes_with_a_worker_and_two_lear
     assert 0.0 < (last.encoder.weight - network(trained[0]).encoder.weight).abs().max() < 1e-4
 
 
+def test_shops_whose_rows_would_not_fit_into_memory_are_refused(tmp_path, capsys):
+    large = ["--config", "talking_shop", f"{OPTIONS}.shapes", "[[1000,20]]"]
+    assert main([*large, "--training.output_dir", str(tmp_path)]) == 2
+    assert re.search(r"about [\d,.]{5,} GiB of memory.*total_envs", " ".join(capsys.readouterr().err.split()))
+
+
 def test_export_refuses_in_a_sentence(trained, tmp_path, capsys):
     assert main(["export", "--checkpoint", str(trained[0]), "--output", str(tmp_path / "bid.onnx")]) == 2
     assert "its agents act on messages from all the others" in " ".join(capsys.readouterr().err.split())

@@ -78,6 +78,8 @@ class Dynamics(ABC):
             the configuration names by its dotted path.
         heuristics: baseline policies (`Heuristic` subclasses) specific to this scenario. They are evaluated
             along with the baselines that apply to all scenarios.
+        fallback_rules: those of the ``heuristics``, best first, that may decide a deployment's auction if a
+            bid is missing. Without any, a dead or late agent requests its fair share.
         num_features: the number X of extra observation features that the scenario puts in `Offer.features`.
         num_choices: the number of actions L, if `Offer.features` has one row per action; otherwise None.
             The last feature in each row marks whether that action is valid. Use such a scenario with
@@ -95,6 +97,7 @@ class Dynamics(ABC):
     closing_advice: ClassVar[tuple[str, str] | None] = None
     Settings: ClassVar[type[Section]] = Section
     heuristics: ClassVar[tuple[type[Any], ...]] = ()
+    fallback_rules: ClassVar[tuple[type[Any], ...]] = ()
     num_features: int = 0
     num_choices: int | None = None
     shuffles_instances: bool = False

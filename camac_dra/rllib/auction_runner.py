@@ -110,16 +110,18 @@ class AuctionEnvRunner(ArrayEnvRunner):
         episode always counts as ``episode_length`` steps of all agents.
         """
         steps: list[Bids] = []
-        rewards, step_rows = [], []
+        rewards = []
+        rows_by_step = []
         while not steps or core.state.time:  # the environment resets itself
             step, reward, rows = self._step(core, explore)
             rewards.append(reward)
             steps.append(step)
             if rows is not None:
-                step_rows.append(rows)
+                rows_by_step.append(rows)
         bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
-        if step_rows:
-            rows, spans = join_steps(step_rows, [step.observation for step in steps])
+        step_rows = None
+        if rows_by_step:
+            step_rows, spans = join_steps(rows_by_step, [step.observation for step in steps])
             bids = bids._replace(observation=spans)
         advantages = rollout_advantages(np.array(rewards), bids.auction, self._rollouts, self.config.gamma)
         if self.config.scale_by_problem or core.dynamics.has_uneven_returns:
@@ -129,7 +131,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
         self.metrics.log_value(NUM_BIDS, len(bids.score), reduce="sum")
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
-        return AuctionEpisodes(columns, num_steps, self._policy, rows)
+        return AuctionEpisodes(columns, num_steps, self._policy, step_rows)
 
     def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray, np.ndarray | None]:
         """Hold one step's auctions. Return the bids, the team's rewards (B,) and, with boards, all rows."""

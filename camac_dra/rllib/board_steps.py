@@ -52,7 +52,8 @@ def join_steps(rows: Sequence[np.ndarray], spans: Sequence[np.ndarray]) -> tuple
     """Concatenate several arrays of rows, and the spans that refer to each."""
     offsets = np.cumsum([0, *map(len, rows[:-1])])
     shifted = [own + offset for own, offset in zip(spans, offsets, strict=True)]
-    return np.concatenate(rows), np.concatenate(shifted)
+    joined = rows[0] if len(rows) == 1 else np.concatenate(rows)  # they may take gigabytes
+    return joined, np.concatenate(shifted)
 
 
 def cut_steps(rows: np.ndarray, spans: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

@@ -164,16 +164,16 @@ class Benchmark(Resumable):
 
     def losses(self) -> Iterator[str]:
         """Drop messages between Ray actors of three orders each, and draw the figure of the manual."""
-        curve = {}
+        by_share = {}
         for share in LOSSES[:2] if self.quick else LOSSES:
             results = self._by_actors(f"drop_{share}", Options(3, chaos=ChaosSpec(drop=share)))
-            curve[share] = gaps(results).mean(axis=1)
+            by_share[share] = gaps(results)
+            by_seed = by_share[share].mean(axis=1)
             lost = np.mean([result["lost"] for result in results])
-            yield f"drop={share}: {lost:.3f} lost, gap {interval(curve[share])} {curve[share].round(2)}"
+            yield f"drop={share}: {lost:.3f} lost, gap {interval(by_seed)} {by_seed.round(2)}"
         count = len(self.shops)
-        is_same = np.array_equal(
-            gaps(self._by_actors("drop_0.0", Options())), self.played("default")[:, :count]
-        )
+        curve = {share: each.mean(axis=1) for share, each in by_share.items()}
+        is_same = np.array_equal(by_share[0.0], self.played("default")[:, :count])
         yield "without losses, the makespans are those of evaluate" if is_same else "MISSED: other makespans"
         yield target("points lost with a tenth of the messages", (curve[0.1] - curve[0.0]).mean(), 1.5)
         lines = {"best rule": self._best_rule(count)[1], "silent": self.played("silent")[:, :count].mean()}

@@ -1,14 +1,16 @@
 """Deployed shops: notes on the message bus, and the rule that stands in for missing bids."""
 
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from camac_dra.coordination.agreement import MessageFaults
+from camac_dra.coordination.agreement import Channel, MessageFaults
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.allocation_host import AgentHost
+from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, OUTDATED, Decision, DecisionInputs
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import HostSpec
@@ -84,6 +86,17 @@ def test_a_dropped_note_is_not_sent_again():
     assert lost / sent == pytest.approx(0.3, abs=0.05)
 
 
+@pytest.mark.parametrize(("sent", "episode_start", "is_heard"), [(4, 0, True), (3, 0, False), (4, 5, False)])
+def test_a_slow_actors_notes_count_for_one_step_of_the_same_episode(sent, episode_start, is_heard):
+    inputs = DecisionInputs(SimpleNamespace(step=5), 1.0, episode_start=episode_start)
+    with MessageBus(backend="local") as bus:
+        homes = {"a": "a", "b": "b"}
+        ours, theirs = (Channel([agent], homes, BROADCASTS, bus, retries=False) for agent in (0, 1))
+        theirs.tell(sent, {BROADCASTS: np.ones((1, 1, 3, 2))})
+        heard, cost = BroadcastExchange(ours, 3).run(np.zeros((1, 1, 2, 2)), inputs, ours.clock())
+    assert (heard.messages.any(), cost.missed_messages) == (is_heard, 1)
+
+
 @pytest.mark.parametrize("source", [DEAD, OUTDATED])
 def test_the_rule_decides_only_the_auctions_that_lack_a_bid(source, tmp_path):
     rows = "a,saw,9\nb,saw,1\nb,mill,5\nc,mill,9\nd,mill,1\nd,saw,5\n"
@@ -108,18 +121,21 @@ class Constant:
         ("job_shop", {"shapes": [[6, 4]]}, "fdd_mwkr"),
         ("order_book", {"orders": str(ROOT / "examples/orders.csv")}, "expert"),
         ("order_book", {"orders": str(ROOT / "examples/routes.csv")}, "mwkr"),
+        ("manufacturing", {}, "mwkr"),
     ],
 )
-def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, ray_cluster):
+def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, ray_cluster, caplog):
     config = build_config(name, {f"{OPTIONS}.{key}": value for key, value in options.items()})
     plant = SimulatedPlant(fit_to_data(config.environment), 0)
-    with Deployment(plant, Constant(), config.coordination, Options(100)) as deployment:
+    with Deployment(plant, Constant(), config.coordination, Options(100, quorum=0.9)) as deployment:
         deployment._ask_agents = lambda state: {}
-        summary = deployment.run(10_000, lambda: bool(plant.env.schedules))
+        summary = deployment.run(10_000, lambda: bool(deployment.summary().episodes))
     assert set(summary.fallbacks) == {"late"}
+    assert "--quorum: has no effect in a shop" in caplog.text
     (kind,) = (each for each in plant.env.dynamics.heuristics if each.name == rule)
-    expected = evaluated(kind(), config)
-    np.testing.assert_array_equal(plant.env.schedules[0].spans, expected)
+    expected = evaluate(kind(), config, 1, 0).means()
+    for metric in (*plant.env.dynamics.figures(plant.env.state.world), "efficiency"):
+        assert summary.episodes[0][metric] == pytest.approx(expected[metric])
 
 
 def test_the_living_agents_keep_their_auctions_below_the_usual_quorum(ray_cluster):

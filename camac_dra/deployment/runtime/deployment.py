@@ -5,6 +5,7 @@ Axes: N agents, R resources, K capacity groups.
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -34,7 +35,6 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     AgentError,
     FleetError,
@@ -49,6 +49,8 @@ __all__ = ["Deployment", "Options"]
 
 _CAPACITY_TOLERANCE = 1e-9
 _RESTART_TIMEOUT = 60.0  # seconds that a simulation waits for a lost process
+
+_log = logging.getLogger(__name__)
 
 
 class Deployment(DecisionLoop[Summary]):
@@ -117,7 +119,7 @@ class Deployment(DecisionLoop[Summary]):
         self._fallback_rule = fallback_rule(env)
         self._quorum = options.quorum if self._fallback_rule is None else 0.0
         if self._fallback_rule is not None and options.quorum != Options().quorum:
-            warn_once("--quorum: has no effect in a shop, where a rule decides each auction that lacks a bid")
+            _log.warning("--quorum: has no effect in a shop, where a rule decides auctions that lack a bid")
         super().__init__(names, hosted, AgentHost, env.config, coordination, options, report, say, learning)
         self._plant_thread = PlantThread()
         self._plant_thread.stop = self._is_stopped

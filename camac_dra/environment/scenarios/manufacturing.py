@@ -101,6 +101,7 @@ class Manufacturing(Dynamics):
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstInFirstOut, EarliestDue, TardinessCost)
+    fallback_rules = (MostWork,)
     num_features = 10
     shared_metrics = ()  # they count steps, which are events here
     closing_advice = (

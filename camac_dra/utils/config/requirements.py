@@ -31,6 +31,7 @@ CELL = 800  # bytes per agent and resource
 SLACK = 64  # further bytes for each step of patience
 AGENT = 600  # bytes for an agent's name and links
 ROW = 100  # bytes per sampled agent step
+ROUTE_ROW = 48  # bytes per operation in an order's observation of its own route
 STEP = 4e-4  # seconds per environment step
 LEARN = 4e-6  # seconds to learn from one agent step
 MULTIPLY = 3e-11  # seconds per multiplication
@@ -215,6 +216,7 @@ def estimate_training(
         units * 8 + _picture_learning_bytes(config, problem)
     )
     learning = _learning_bytes(config, problem, fragments * fragment, rows) + fragments * seen + minibatch
+    learning += _route_bytes(config, num_envs * fragments)
     memory = (
         FIRST_USE
         + NUMBA * (config.environment.dynamics.has_price_trace or config.environment.has_indivisible_grants)
@@ -330,6 +332,15 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragments: int, rows:
     )
     freed = min(2 * fragments, MAX_RETAINED_BYTES)  # see `keep_freed_memory`
     return LEARNED_COPIES * fragments + freed + rows * (ROW + 2 * joint)
+
+
+def _route_bytes(config: Config, episodes: int) -> float:
+    """Estimate the bytes of talking orders' rows. Each step stores half of the operations, on average."""
+    problem = config.environment
+    if problem.dynamics.options.get("observation") != "own_route":
+        return 0.0
+    copies = 2 + 2 * bool(config.training.num_workers or config.training.num_learners)
+    return copies * ROUTE_ROW * episodes * problem.max_episode_length**2 / 2
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:

@@ -15,15 +15,15 @@ from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.utils.compilation import compiled
 
 ROUTE_FEATURES = {
-    "time": "the operation's time, or its expected rest if it is running, minus 1",
-    "head": "the order's work before it",
-    "tail": "the order's work after it",
-    "nearness": "falls steeply with the head",
-    "finality": "falls steeply with the tail",
-    "position": "the number of operations that have to start before it",
-    "remaining": "the number of operations from it to the route's end",
-    "is_next": "whether it is the next to start",
-    "is_running": "whether it is running",
+    "time": "t - 1, for the operation's time t, or its expected rest if it is running",
+    "head": "h / 4 - 1, for the order's work h before it",
+    "tail": "q / 4 - 1, for the order's work q after it",
+    "nearness": "3 / (1 + h) - 1",
+    "finality": "3 / (1 + q) - 1",
+    "position": "k / 4 - 1, where k is 0 for the next operation, and -1 for a running one",
+    "remaining": "n / 4 - 1, for the n operations from it to the route's end",
+    "is_next": "2 if it is the next to start, and else 0",
+    "is_running": "2 if it is running, and else 0",
 }
 NUM_ROUTE_COLUMNS = len(ROUTE_FEATURES) + NUM_MARKERS
 _ROW = np.dtype([(name, np.float32) for name in (*ROUTE_FEATURES, "machine", "at_stake", "valid")])

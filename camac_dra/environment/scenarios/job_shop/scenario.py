@@ -4,13 +4,11 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
-from typing import ClassVar
 
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, World
-from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.scenarios.job_shop.metrics import floor_metrics
@@ -26,11 +24,9 @@ class ShopScenario(Dynamics):
 
     Attributes:
         shops: those of the running episodes.
-        fallback_rules: those of the ``heuristics`` that `fallback_rule` prefers.
     """
 
     makes_schedules = True
-    fallback_rules: ClassVar[tuple[type[Heuristic], ...]] = ()
     shared_metrics = ("utilisation", "waited", "conflict_rate")
 
     @classmethod
@@ -90,13 +86,6 @@ class ShopScenario(Dynamics):
     def auction_lone_orders(self) -> None:
         """Until the next reset, make an order without a rival bid too, so that a planner can hold it back."""
         self._is_planned = True
-
-    def fallback_rule(self) -> Heuristic | None:
-        """Return the rule that decides a deployment's auction if a bid is missing; None if there is none."""
-        for rule in (*self.fallback_rules, *self.heuristics):
-            if rule in self.heuristics and not rule.central and rule.lacks(self.problem) is None:
-                return rule()
-        return None
 
     def draw(self, rng: np.random.Generator, time: int) -> None:
         """Return None: the real times are drawn at reset."""
