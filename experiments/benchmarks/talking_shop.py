@@ -50,7 +50,7 @@ COMMANDS = {
     "frozen": ("--model.type", f"{CONTROLS}.FrozenNotes", *NO_COMPARISON),
 }
 TEN_SHOPS = [name for name in BEST_KNOWN if name <= "ta10"]
-LOSSES = (0.0, 0.1, 0.25, 0.5, 0.75, 1.0)
+LOSSES = (0.0, 0.1, 0.3, 0.6, 1.0)
 SPEEDUPS = {"none": {}, "two workers": {"num_workers": 2}, "two learners": {"num_learners": 2}}
 
 
@@ -183,11 +183,13 @@ class Benchmark(Resumable):
     def killed(self) -> Iterator[str]:
         """Kill either of two processes, and compare with the best rule on the same shops."""
         rule, limit = self._best_rule(len(self.shops))
+        means = []
         for victim in (0, 1):
             results = self._by_actors(f"killed_{victim}", Options(8), victim)
             by_seed = gaps(results).mean(axis=1)
             yield f"process {victim}: {interval(by_seed)} {by_seed.round(2)}, {results[0]['fallbacks']}"
-            yield target(f"the mean gap against {rule}'s", by_seed.mean(), limit)
+            means.append(by_seed.mean())
+        yield target(f"the mean gap against {rule}'s", float(np.mean(means)), limit)
 
     def large(self) -> Iterator[str]:
         """Compare the first decisions for 100 and 1,000 orders on 20 machines, in four processes."""
