@@ -36,8 +36,8 @@ training:
   batch_size: 4096
   num_epochs: 1
   entropy_coeff: 0.06
-  evaluation_interval: 10
-  evaluation_episodes: 128  # random shops per validation, and the most shops of the test
+  evaluation_interval: null  # keeps the last weights: small shops would select some that fail in large ones
+  evaluation_episodes: 128  # random shops per point of the curves, and the most shops of the test
   evaluation_time_limit: 900  # tabu search replans thousands of times if sigma is set
 
 coordination:
@@ -46,7 +46,10 @@ coordination:
 
 sizes:
   full:
+    environment:
+      dynamics:
+        options:
+          shapes: [[10, 10], [14, 14], [18, 10], [28, 6]]
     training:
-      num_episodes: 72000
-      evaluation_interval: 30
-      evaluation_episodes: 384
+      num_episodes: 38400
+      total_envs: 96

@@ -41,7 +41,8 @@ def rows_of(run):
 @pytest.mark.smoke
 def test_the_orders_learn_and_talk_over_the_bus(trained, root, tmp_path):
     run, screen = trained
-    assert re.search("no_messages agents .*Exchanged: 2.0 messages, 7.7 KiB per decision; 0.00 late", screen)
+    assert re.search(r"no_messages agents .*With all their messages dropped, the gap is \d", screen)
+    assert "Exchanged: 2.0 messages, 7.7 KiB per decision; 0.00 late or lost" in screen
     rows = rows_of(run)
     gaps = {name: row["measures"]["gap"] for name, row in rows.items()}
     assert gaps["tabu"] < gaps["trained"] < min(gaps["untrained"], gaps["random"])
@@ -113,6 +114,7 @@ def test_export_refuses_in_a_sentence(trained, tmp_path, capsys):
         ("--training.normalize_observations true", "needs training.normalize_observations false"),
         ("--training.algorithm PPO --training.optimizer adam", "needs training.algorithm AuctionPPO"),
         ("--training.algorithm PPO", "cannot be muon unless"),
+        ("--environment.message_loss 0.1", "message_loss: must be 0.0 .*use deploy --chaos"),
         ("--model.message_size 1", "message_size must be .* at least 2"),
         (f"{OPTIONS}.evaluation.observation features", "needs a row for each operation"),
     ],

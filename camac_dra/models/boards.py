@@ -32,7 +32,9 @@ _SWAP_LOCK = threading.Lock()  # `functional_call` swaps the weights of a model,
 
 
 class Reading(NamedTuple):
-    """What Q bidders know: the boards of their steps, and their own rows. Nothing is padded.
+    """What Q bidders know: the K boards of their steps, and their own R rows. Nothing is padded.
+
+    A step is one shop at one decision. A row has F features, and a note has C numbers.
 
     Attributes:
         boards: (K, C) the sum of the notes on each board that has any.
@@ -55,8 +57,9 @@ class BoardModel(BaseModel):
     """The base class of networks whose agents talk through boards. Implement `notes` and `scores`.
 
     ``AuctionPPO`` trains both, since the gradient flows from the bids through the boards into the notes.
-    ``input_size`` is F, and ``output_size`` is 1. Training computes in float32. Trained agents decide in
-    float64, so that the order in which processes add their notes changes no bid.
+    ``input_size`` is F, the number of a row's features, and ``output_size`` is 1. P counts rows, C the
+    numbers in a note, and Q bidders. Training computes in float32. Trained agents decide in float64, so that
+    the order in which processes add their notes changes no bid.
     """
 
     @abstractmethod

@@ -46,7 +46,7 @@ class EvaluationMode:
             model.eval()
         if not self._has_checked and torch.is_grad_enabled() and len(inputs[0]) > 1:
             self._has_checked = True
-            _warn_about_layers(model, forward or model.forward, inputs[0][:_PROBE_ROWS].detach())
+            _warn_about_behaviour(model, forward or model.forward, inputs[0][:_PROBE_ROWS].detach())
 
 
 def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextManager[Any]:
@@ -60,18 +60,14 @@ def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextMan
     return nullcontext()
 
 
-def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
+def _warn_about_behaviour(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     """Warn the user about the consequences of always running ``model`` in evaluation mode.
 
     One warning lists the layers that this mode affects, such as dropout. Another is issued if the model can
     still give different outputs for the same observation. ``rows`` holds sample inputs for testing this.
     """
     name = type(model).__name__
-    effects = [
-        f"{type(layer).__name__} {path!r} {effect}"
-        for path, layer in model.named_modules()
-        if (effect := _describe_effect(layer))
-    ]
+    effects = _layer_effects(model)
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
         if not _is_repeatable(forward, rows):
             warn_once(
@@ -81,6 +77,23 @@ def _warn_about_layers(model: nn.Module, forward: Forward, rows: torch.Tensor) -
             )
         elif not effects and _depends_on_mode(model, forward, rows):
             effects = ["self.training is always False, which disables functional dropout and similar code"]
+    _warn_about_effects(name, effects)
+
+
+def warn_about_layers(model: nn.Module) -> None:
+    """Warn about the layers that evaluation mode affects, such as dropout."""
+    _warn_about_effects(type(model).__name__, _layer_effects(model))
+
+
+def _layer_effects(model: nn.Module) -> list[str]:
+    return [
+        f"{type(layer).__name__} {path!r} {effect}"
+        for path, layer in model.named_modules()
+        if (effect := _describe_effect(layer))
+    ]
+
+
+def _warn_about_effects(name: str, effects: list[str]) -> None:
     if effects:
         warn_once(
             f"{name} always runs in evaluation mode, so that sampling and training use the same action "

@@ -19,6 +19,7 @@ from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
+from camac_dra.models.board_check import check_board_model
 from camac_dra.models.boards import BoardModel
 from camac_dra.models.deciding import Decider
 from camac_dra.models.distributions import (
@@ -304,8 +305,7 @@ def _build_from_class(
                 torch.manual_seed(seed)
             try:
                 torso = ModelTorso(make(**options), outputs, None if tried_shape == shape else tried_shape)
-                with torch.no_grad():
-                    torso(torch.ones(2, 1, shape[-1]) if is_talking else torch.zeros(2, *shape))
+                _try_network(torso, shape)
                 _check_storable(torso.model)
                 return torso
             except Exception as error:  # noqa: BLE001 (a custom class can raise anything)
@@ -314,13 +314,24 @@ def _build_from_class(
     if isinstance(first, CamacError) and len(failures) == 1:
         raise first
     shapes = " or ".join(str((2, *tried_shape)) for tried_shape in failures)
+    contract = f"map observations of shape {shapes} to outputs of shape {(2, outputs)}"
+    if is_talking:
+        contract = "implement notes and scores"
     reasons = (f"{type(error).__name__}: {error}" for error in failures.values())
     raise ModelError(
         f"{setting}: {class_path(network_class)} could not be built or run. Its constructor must accept "
-        f"the sizes {sizes} and model.options {options}. The network must map observations of shape "
-        f"{shapes} to outputs of shape {(2, outputs)}. Building and testing the network raised "
+        f"the sizes {sizes} and model.options {options}. The network must "
+        f"{contract}. Building and testing the network raised "
         f"{'; or '.join(dict.fromkeys(reasons))}"
     ) from first
+
+
+def _try_network(torso: ModelTorso, shape: tuple[int, ...]) -> None:
+    if isinstance(torso.model, BoardModel):
+        check_board_model(torso.model, shape[-1] - NUM_MARKERS)
+        return
+    with torch.no_grad():
+        torso(torch.zeros(2, *shape))
 
 
 def _check_storable(model: nn.Module) -> None:

@@ -131,6 +131,7 @@ def test_a_shop_without_any_agent_gets_its_rules_schedule(name, options, rule, r
         deployment._ask_agents = lambda state: {}
         summary = deployment.run(10_000, lambda: bool(deployment.summary().episodes))
     assert set(summary.fallbacks) == {"late"}
+    assert list(deployment.problems) == [f"A bid was missing, so the rule {rule} decided"]
     assert "--quorum: has no effect in a shop" in caplog.text
     (kind,) = (each for each in plant.env.dynamics.heuristics if each.name == rule)
     expected = evaluate(kind(), config, 1, 0).means()

@@ -21,6 +21,37 @@ class ColumnOfScores(BoardNetwork):
         return super().scores(reading)[:, None]
 
 
+class Squeezed(BoardNetwork):
+    def scores(self, reading):
+        return super().scores(reading).squeeze()
+
+
+class ReadsOtherBidders(BoardNetwork):
+    def scores(self, reading):
+        return super().scores(reading) * reading.features.mean()
+
+
+class ReadsOtherSteps(BoardNetwork):
+    def scores(self, reading):
+        return super().scores(reading._replace(step=0 * reading.step))
+
+
+class CentredNotes(BoardNetwork):
+    def notes(self, features):
+        return super().notes(features - features.mean(0))
+
+
+class Float32Constant(BoardNetwork):
+    def notes(self, features):
+        return super().notes(features @ torch.eye(self.input_size))
+
+
+class WithDropout(BoardNetwork):
+    def __init__(self, input_size, output_size):
+        super().__init__(input_size, output_size)
+        self.bid.insert(0, torch.nn.Dropout())
+
+
 @pytest.fixture(scope="module")
 def config():
     return talking_config(shapes=[[9, 5], [6, 3]])
@@ -85,7 +116,23 @@ def test_one_agent_alone_cannot_act(config, observations):
         random_agents(config).act(observations[0, 0])
 
 
-@pytest.mark.parametrize(("kind", "method"), [(FlatNotes, "notes"), (ColumnOfScores, "scores")])
-def test_a_wrong_shape_is_named_when_the_network_is_built(config, kind, method):
-    with pytest.raises(ModelError, match=rf"{kind.__name__}\.{method} must return the shape"):
+@pytest.mark.parametrize(
+    ("kind", "message"),
+    [
+        (FlatNotes, r"FlatNotes\.notes must return the shape"),
+        (ColumnOfScores, r"ColumnOfScores\.scores must return the shape"),
+        (Squeezed, r"must return the shape \(1,\), got \(\)"),
+        (ReadsOtherBidders, "would bid differently in a deployment"),
+        (ReadsOtherSteps, "would bid differently in a deployment"),
+        (CentredNotes, "would bid differently in a deployment"),
+        (Float32Constant, r"RuntimeError in notes, line \d+: .*as buffers"),
+    ],
+)
+def test_a_network_that_actors_could_not_run_alike_is_refused_when_it_is_built(config, kind, message):
+    with pytest.raises(ModelError, match=message):
         random_agents(config.with_value("model.type", f"{__name__}.{kind.__name__}"))
+
+
+def test_a_warning_says_that_dropout_is_off(config, caplog):
+    random_agents(config.with_value("model.type", f"{__name__}.WithDropout"))
+    assert "Dropout 'bid.0' is off" in caplog.text

@@ -282,8 +282,9 @@ class Deployment(DecisionLoop[Summary]):
             partial(self._coordinate, state) if self._central else None,
             prices=self._num_price_levels,
         )
-        if self._fallback_rule is not None:
-            decide_incomplete_auctions(decision, self._fallback_rule, env)
+        rule = self._fallback_rule
+        if rule is not None and decide_incomplete_auctions(decision, rule, env):
+            self._note_problem(f"A bid was missing, so the rule {rule.name} decided")
         if self._clearing_prices is None:
             return decision
         return replace(decision, prices=self._clearing_prices[0])

@@ -21,10 +21,11 @@ def fallback_rule(env: VectorEnvironment) -> Heuristic | None:
     return None
 
 
-def decide_incomplete_auctions(decision: Decision, rule: Heuristic, env: VectorEnvironment) -> None:
+def decide_incomplete_auctions(decision: Decision, rule: Heuristic, env: VectorEnvironment) -> bool:
     """Replace all bids of each auction that lacks one by the ``rule``'s. The other auctions keep theirs.
 
     Call it in every step. A bid from the previous step counts as missing: it was meant for another auction.
+    Returns whether any auction lacked a bid.
     """
     if env.state.time == 0:
         rule.begin(env)
@@ -35,3 +36,4 @@ def decide_incomplete_auctions(decision: Decision, rule: Heuristic, env: VectorE
     if is_incomplete.any():
         decision.requests[:, is_incomplete] = rule.requests(env)[0][:, is_incomplete]
         decision.sources[has_answered & is_invited[:, is_incomplete].any(axis=1)] = BASELINE
+    return bool(is_incomplete.any())

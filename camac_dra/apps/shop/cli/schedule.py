@@ -22,7 +22,7 @@ OPTIONS = {
     ),
     "--checkpoint": path_option(
         "RUN_OR_CHECKPOINT",
-        "Use the agents of this run of own_shop, order_book or job_shop, instead of builtin:order_book.",
+        "Use the agents of this run of a shop, such as own_shop, instead of builtin:order_book.",
     ),
     "--effort": option(
         "FACTOR",

@@ -85,6 +85,8 @@ class JobShop(ShopScenario):
         """Give an order that observes its own route a row for each operation of the longest one."""
         super().__init__(problem, constraints, num_envs)
         if self.settings.observation == OWN_ROUTE:
+            reason = "if all orders hear each other at once. To lose or delay notes, use deploy --chaos"
+            problem.must_have(reason, message_loss=0.0, message_delay=0, topology="fully_connected")
             lengths = [int(shop.position.max()) + 1 for shop in self._file]
             self.num_choices = max(lengths or [machines for _, machines in self.settings.shapes])
             self.num_features = NUM_ROUTE_COLUMNS

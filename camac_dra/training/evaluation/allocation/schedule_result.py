@@ -21,7 +21,7 @@ from camac_dra.training.evaluation.allocation.savings import AGENTS
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart
 from camac_dra.training.evaluation.episodes import Row
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
-from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, Verdict
+from camac_dra.training.evaluation.verdict import NEGLIGIBLE_SHARE, NO_MESSAGES, Verdict
 from camac_dra.utils.reporting.page import Finding, Page, PageSection, PageTable, make_dot_entry
 from camac_dra.utils.reporting.page.gantt import Gantt
 from camac_dra.utils.reporting.progress import make_result_table
@@ -198,7 +198,12 @@ class ScheduleComparison(Comparison):
         gap = _gap(self._subject)
         side = "below" if round(gap, 4) < 0.0 else "above"
         reference = _REFERENCES[self.gap_reference][1] + " for the planned times" * bool(self.sigma)
-        return f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."
+        answer = f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."
+        if NO_MESSAGES in self.rows:
+            answer += (
+                f" With all their messages dropped, the gap is {_format_result(self.rows[NO_MESSAGES])}."
+            )
+        return answer
 
     def _caveats(self) -> Iterator[str]:
         yield from self.data_caveats()
