@@ -8,7 +8,7 @@ environment:
     kind: job_shop
     options:
       observation: own_route
-      shapes: [[10, 10], [14, 8], [24, 6]]  # small shops teach faster; the tall one prepares for large shops
+      shapes: [[10, 10], [14, 14], [18, 10], [28, 6]]  # small shops teach faster; the tall one prepares for large ones
       bottleneck_share: 0.1
       evaluation:
         orders: builtin:job_shop/taillard.csv.gz
@@ -31,13 +31,13 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 14400
-  total_envs: 120
-  batch_size: 4096
+  num_episodes: 9600
+  total_envs: 64
+  batch_size: 3072
   num_epochs: 1
   entropy_coeff: 0.06
   evaluation_interval: null  # keeps the last weights: small shops would select some that fail in large ones
-  evaluation_episodes: 128  # random shops per point of the curves, and the most shops of the test
+  evaluation_episodes: 80  # random shops per point of the curves, and the most shops of the test
   evaluation_time_limit: 900  # tabu search replans thousands of times if sigma is set
 
 coordination:
@@ -46,10 +46,8 @@ coordination:
 
 sizes:
   full:
-    environment:
-      dynamics:
-        options:
-          shapes: [[10, 10], [14, 14], [18, 10], [28, 6]]
     training:
       num_episodes: 38400
       total_envs: 96
+      batch_size: 4096
+      evaluation_episodes: 128

@@ -43,11 +43,12 @@ PARTS = ("taillard", "controls", "full", "losses", "killed", "large", "speedup")
 CONFIG = build_config("talking_shop")
 CONTROLS = "experiments.benchmarks._talking_controls"
 NO_COMPARISON = ("--training.evaluation_time_limit", "0")
+SHORT_TEST = (*NO_COMPARISON, "--training.evaluation_episodes", "2")  # the benchmark plays all shops itself
 COMMANDS = {
     "default": ("--deploy",),
     "full": ("--size", "full", *NO_COMPARISON),
-    "silent": ("--model.type", f"{CONTROLS}.Silent", *NO_COMPARISON),
-    "frozen": ("--model.type", f"{CONTROLS}.FrozenNotes", *NO_COMPARISON),
+    "silent": ("--model.type", f"{CONTROLS}.Silent", *SHORT_TEST),
+    "frozen": ("--model.type", f"{CONTROLS}.FrozenNotes", *SHORT_TEST),
 }
 TEN_SHOPS = [name for name in BEST_KNOWN if name <= "ta10"]
 LOSSES = (0.0, 0.1, 0.3, 0.6, 1.0)
@@ -70,7 +71,10 @@ class Benchmark(Resumable):
 
     def run(self, name: str, seed: int) -> tuple[Path, Result]:
         """Return the folder and the cost of one of the `COMMANDS`."""
-        return self.train(name, seed, "--config", "talking_shop", *COMMANDS[name])
+        words = COMMANDS[name]
+        if self.quick and name in ("silent", "frozen"):
+            words = words[:-2]  # a quick run sets the episodes too
+        return self.train(name, seed, "--config", "talking_shop", *words)
 
     def policy(self, name: str, seed: int | None) -> Any:
         """Return a baseline, the agents of a command, or a control that derives from the default ones."""
