@@ -31,7 +31,7 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 9600
+  num_episodes: 8320
   total_envs: 64
   batch_size: 3072
   num_epochs: 1

@@ -38,6 +38,7 @@ class Reading(NamedTuple):
 
     Attributes:
         boards: (K, C) the sum of the notes on each board that has any.
+        counts: (K,) the number of those notes.
         step: (K,) each board's step, in ascending order.
         features: (R, F) those of the bidders' own rows.
         board: (R,) each row's index into ``boards``.
@@ -46,6 +47,7 @@ class Reading(NamedTuple):
     """
 
     boards: torch.Tensor
+    counts: torch.Tensor
     step: torch.Tensor
     features: torch.Tensor
     board: torch.Tensor
@@ -127,6 +129,7 @@ def read_boards(
     index_among_used = has_notes.cumsum(0) - 1
     reading = Reading(
         boards=flat[:, :-1].index_select(0, used),
+        counts=flat[used, -1].detach(),
         step=used // num_boards,
         features=rows[:, :-NUM_MARKERS],
         board=index_among_used[step * num_boards + rows[:, BOARD].long()],

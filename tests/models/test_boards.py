@@ -98,6 +98,13 @@ def test_scores_depend_on_no_padding_numbering_or_other_shop(decider, observatio
         np.testing.assert_allclose(scores[0, 8::-1], expected[index], atol=1e-12)
 
 
+def test_a_crowded_shop_looks_the_same_with_four_times_the_notes(decider, observations):
+    prepared = decider.prepare(observations)
+    few, many, more = (decider.act(prepared, Heard(times * prepared.message)) for times in (1, 10, 40))
+    np.testing.assert_allclose(many, more, atol=1e-9)
+    assert not np.allclose(few, many, atol=1e-3)
+
+
 def test_agents_without_work_send_empty_boards(decider, observations):
     prepared = decider.prepare(np.zeros_like(observations))
     assert not prepared.message.any()

@@ -19,14 +19,15 @@ _SHARPNESS = 3.0  # of the soft maxima
 _MAX_EXPONENT = 60.0  # sums of such exponentials fit into float32
 _EMPTY_LEVEL = 1e-3  # added to a sum before its logarithm is taken
 _TYPICAL_COUNT = 3.0  # of the terms of a sum
+_MAX_MEAN_NOTES = 12.0  # per board
 
 
 class BoardNetwork(BoardModel):
     """Writes a note for each operation, and relates the boards to a bidder's route.
 
     Half of a note adds up to amounts, weighted by the operation's time. The other half adds up to soft
-    maxima, as sums of exponentials. Readers see the boards through bounded functions, so that a large shop
-    looks like the largest one of training.
+    maxima, as sums of exponentials. Readers scale a crowded shop's boards down, and see them through bounded
+    functions, so that a large shop looks like one of training.
     """
 
     def __init__(
@@ -78,7 +79,7 @@ class BoardNetwork(BoardModel):
 
     def scores(self, reading: Reading) -> torch.Tensor:
         """Judge each of a bidder's rows by its board, and score the row at stake with the whole route."""
-        news = self._news(reading.boards, reading.step)
+        news = self._news(_scaled_down(reading), reading.step)
         shift = self.shift(news).index_select(0, reading.board)
         scale = self.scale(news).index_select(0, reading.board)
         related = self.base(reading.features) + shift + self.query(reading.features) * scale
@@ -97,6 +98,13 @@ class BoardNetwork(BoardModel):
         mean = sum_by(self.activation(self.digest(bounded)), step, len(counts)) / counts.clamp(min=1)[:, None]
         parts = [bounded, _bounded(seen - highest.index_select(0, step)), mean.index_select(0, step)]
         return self.activation(self.compare(torch.cat(parts, dim=1)))
+
+
+def _scaled_down(reading: Reading) -> torch.Tensor:
+    """Return the boards (K, C) as if those of each step had at most `_MAX_MEAN_NOTES` notes on average."""
+    step = reading.step
+    mean_notes = torch.bincount(step, reading.counts)[step] / torch.bincount(step)[step]  # (K,)
+    return reading.boards / (mean_notes / _MAX_MEAN_NOTES).clamp(min=1.0).to(reading.boards)[:, None]
 
 
 def _bounded(values: torch.Tensor) -> torch.Tensor:
