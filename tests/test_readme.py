@@ -194,8 +194,17 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
             words += ["--steps", "1"]
         assert main([*words, *(SHORT_RUN if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done[:7] == ["--config", "deploy", "schedule", "schedule", "--config", "--config", "plan"]
-    assert done[7:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
+    assert done[:8] == [
+        "--config",
+        "deploy",
+        "--config",
+        "schedule",
+        "schedule",
+        "--config",
+        "--config",
+        "plan",
+    ]
+    assert done[8:] == ["init", "--config", "plan", "plan", *["deploy"] * 3]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 

@@ -29,7 +29,12 @@ def test_scenarios_command_lists_the_built_in_scenarios(capsys: pytest.CaptureFi
     assert set(scenarios()) == FIELDS | {"default"}
     assert main(["scenarios"]) == 0
     listed = capsys.readouterr().out
-    assert re.findall(r"^(\w+)  ", listed, re.MULTILINE) == ["job_shop", "order_book", *scenarios()]
+    assert re.findall(r"^(\w+)  ", listed, re.MULTILINE) == [
+        "talking_shop",
+        "job_shop",
+        "order_book",
+        *scenarios(),
+    ]
     assert "cloud          Hosts bid for every pod" in listed
     assert "agents: 32, resources: 3, training: " in listed
 
@@ -121,5 +126,5 @@ def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -
     )
     assert result.stdout.startswith(str(installed)), result.stderr
     listed = set(re.findall(r"^(\w+)  +\w", result.stdout, re.MULTILINE))
-    assert listed == {"job_shop", "order_book", *FIELDS, "default"}
+    assert listed == {"talking_shop", "job_shop", "order_book", *FIELDS, "default"}
     assert result.stdout.endswith("smart_grid: valid\n")

@@ -122,7 +122,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         step_rows = None
         if rows_by_step:
             step_rows, spans = join_steps(rows_by_step, [step.observation for step in steps])
-            bids = bids._replace(observation=spans)
+            bids.observation[:] = spans
         advantages = rollout_advantages(np.array(rewards), bids.auction, self._rollouts, self.config.gamma)
         if self.config.scale_by_problem or core.dynamics.has_uneven_returns:
             advantages = scaled_by_problem(advantages, self._rollouts)

@@ -285,11 +285,13 @@ def test_orders_on_three_nodes_exchange_their_notes(cluster):
     short_run = {"training.num_episodes": 8, "training.total_envs": 8, "training.evaluation_episodes": 1}
     config = build_config("talking_shop", short_run)
     copy_trained_run(cluster, 1, "talking", config)
-    with Deploy(cluster, "--agents_per_actor 5 --interval 0.02", run="talking") as deploy:
+    with Deploy(cluster, "--agents_per_actor 4 --steps 100000", run="talking") as deploy:
         deploy.undisturbed()
         assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
+        eventually(lambda: len(deploy.decisions()) > 225)  # the first shop has that many operations
+        deploy.signal("TERM")
         summary = deploy.summary()
-    assert (summary["learned_messages"], summary["missed_messages"], summary["fallbacks"]) == (6, 0, {})
+    assert (summary["learned_messages"], summary["missed_messages"], summary["fallbacks"]) == (12, 0, {})
     agents = load_policy(cluster.home() / PROJECT / "runs" / "talking")
     assert summary["episodes"][0]["makespan"] == evaluate(agents, config.held_out(), 1, 0).means()["makespan"]
 
