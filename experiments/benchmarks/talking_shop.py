@@ -215,7 +215,9 @@ class Benchmark(Resumable):
 
         def measure(processes: dict[str, int]) -> Result:
             training = {"output_dir": str(self.output / "speedup"), **processes}
-            config = build_config("talking_shop", {"training": training})
+            config = build_config(
+                "talking_shop", {f"training.{name}": each for name, each in training.items()}
+            )
             count = 1 if self.quick else 20
             with Experiment.start(config) as experiment:
                 seconds = []
