@@ -3,8 +3,8 @@ r"""Your own network, with which a job shop's orders talk through boards.
     python -m camac_dra.run --config talking_shop --deploy --model.type examples.talking.Workloads \
         --model.options.width 24 --training.num_episodes 3200
 
-Expect a table after about three minutes, in which the trained agents beat the best rule, and the row
-``no_messages`` shows what they owe to their notes. The line "Exchanged:" counts the messages of the actors.
+Expect a table after about two minutes, in which the trained agents beat the best rule. After so short a run,
+they are only just ahead of the row ``no_messages``. The line "Exchanged:" counts the messages of the actors.
 """
 
 import torch
