@@ -32,7 +32,7 @@ _SWAP_LOCK = threading.Lock()  # `functional_call` swaps the weights of a model,
 
 
 class Reading(NamedTuple):
-    """What Q bidders know: the K boards of their steps, and their own R rows. Nothing is padded.
+    """The inputs of Q bidders: the K boards of their steps, and their own R rows. Nothing is padded.
 
     A step is one shop at one decision. A row has F features, and a note has C numbers.
 

@@ -73,13 +73,13 @@ def score_spans(model: BoardModel, rows: torch.Tensor, spans: torch.Tensor) -> t
     """Return the scores (Q,) of the bids. Consecutive bids of one step share the work on its notes."""
     steps, step_of_bid = spans[:, STEP_START].unique_consecutive(return_inverse=True)
     ends = torch.zeros_like(steps).scatter_(0, step_of_bid, spans[:, STEP_END])
-    written, step = _ranges(steps, ends)
+    written, step = concatenated_ranges(steps, ends)
     boards = post_notes(model, rows.index_select(0, written), step, len(steps))
-    own, bidder = _ranges(spans[:, OWN_START], spans[:, OWN_END])
+    own, bidder = concatenated_ranges(spans[:, OWN_START], spans[:, OWN_END])
     return read_boards(model, boards, rows.index_select(0, own), step_of_bid[bidder], bidder)
 
 
-def _ranges(starts: torch.Tensor, ends: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
+def concatenated_ranges(starts: torch.Tensor, ends: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
     """Return the concatenated ranges, and each element's range."""
     lengths = ends - starts
     owner = torch.repeat_interleave(lengths)

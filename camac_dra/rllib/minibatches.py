@@ -15,7 +15,7 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
-from camac_dra.rllib.board_steps import STEP_ROWS, STEP_START, StepRows
+from camac_dra.rllib.board_steps import STEP_ROWS, STEP_START, StepRows, concatenated_ranges
 from camac_dra.rllib.episodes import LOWER_BIDS
 
 
@@ -111,9 +111,8 @@ def _block_ends(rows: SampleBatch) -> torch.Tensor | None:
 def _rows_of(blocks: torch.Tensor, ends: torch.Tensor | None) -> torch.Tensor:
     if ends is None:
         return blocks
-    lengths = ends.diff(prepend=ends.new_zeros(1))[blocks]
-    offsets = (ends[blocks] - lengths.cumsum(0)).repeat_interleave(lengths)
-    return offsets + torch.arange(len(offsets), device=ends.device)
+    starts = ends - ends.diff(prepend=ends.new_zeros(1))
+    return concatenated_ranges(starts[blocks], ends[blocks])[0]
 
 
 def _select(rows: SampleBatch, indices: torch.Tensor) -> SampleBatch:

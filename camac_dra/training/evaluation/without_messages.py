@@ -1,4 +1,4 @@
-"""Talking agents that hear nobody, a control that shows what their messages gain."""
+"""The ablation of talking agents in which all messages are dropped."""
 
 from __future__ import annotations
 
