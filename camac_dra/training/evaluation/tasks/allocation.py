@@ -175,10 +175,8 @@ class AllocationTask(Task):
             begin_stage(UNTRAINED)
             # Programs may read the rows by position, and expect this one early only for pretrained agents.
             index = num_variants if bidding_spec(self.config.model.bidding).pretrained else len(results)
-            best = max((result() for result in untrained), key=lambda result: result.score)
             is_adapted = pretrained is not None or PRETRAINED in left_out
-            description = "the same network with random weights" if is_adapted else UNTRAINED_DESCRIPTION
-            results.insert(index, replace(best, name=UNTRAINED, description=description))
+            results.insert(index, _untrained_result(untrained, is_adapted=is_adapted))
         if pretrained is not None:
             begin_stage(PRETRAINED)
             results.append(replace(pretrained(), name=PRETRAINED, description=PRETRAINED_DESCRIPTION))
@@ -294,6 +292,13 @@ class AllocationTask(Task):
         result = baseline_result(job, self.config, background)
         assert isinstance(result, EvaluationResult)
         return {**result.means(), "score": self._checkpoint_score(result)}
+
+
+def _untrained_result(by_mode: Sequence[Planned[EvaluationResult]], *, is_adapted: bool) -> EvaluationResult:
+    """Return the result of the starting weights in their best action mode."""
+    best = max((result() for result in by_mode), key=lambda result: result.score)
+    description = "the same network with random weights" if is_adapted else UNTRAINED_DESCRIPTION
+    return replace(best, name=UNTRAINED, description=description)
 
 
 def _plan(policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
