@@ -39,7 +39,7 @@ class Reading(NamedTuple):
     Attributes:
         boards: (K, C) the sum of the notes on each board that has any.
         counts: (K,) the number of those notes.
-        step: (K,) each board's step, in ascending order.
+        step: (K,) each board's step, in ascending order. A step without notes leaves a gap.
         features: (R, F) those of the bidders' own rows.
         board: (R,) each row's index into ``boards``.
         bidder: (R,) each row's bidder.
