@@ -46,6 +46,8 @@ coordination:
 
 sizes:
   full:
+    model:
+      max_mean_notes: 28  # that of the tallest shape: longer training gains from seeing its boards unscaled
     training:
       num_episodes: 38400
       total_envs: 96

@@ -289,7 +289,7 @@ def _build_from_class(
     defaults: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
     defaults["observation_shape"] = image_shape or shape
     if model.type == "boards":
-        defaults["message_size"] = model.message_size
+        defaults |= {"message_size": model.message_size, "max_mean_notes": model.max_mean_notes}
     options = {name: value for name, value in defaults.items() if name in accepted}
     options |= with_local_paths(model.options)
     make = (

@@ -105,6 +105,15 @@ def test_a_crowded_shop_looks_the_same_with_four_times_the_notes(decider, observ
     assert not np.allclose(few, many, atol=1e-3)
 
 
+def test_the_setting_decides_from_which_load_on_boards_are_scaled(config, observations):
+    def scores(limit):
+        agents = random_agents(config.with_value("model.max_mean_notes", limit))
+        return agents.actions(observations)
+
+    np.testing.assert_array_equal(scores(100), scores(1000))
+    assert not np.array_equal(scores(1), scores(1000))
+
+
 def test_agents_without_work_send_empty_boards(decider, observations):
     prepared = decider.prepare(np.zeros_like(observations))
     assert not prepared.message.any()

@@ -19,7 +19,6 @@ _SHARPNESS = 3.0  # of the soft maxima
 _MAX_EXPONENT = 60.0  # sums of such exponentials fit into float32
 _EMPTY_LEVEL = 1e-3  # added to a sum before its logarithm is taken
 _TYPICAL_COUNT = 3.0  # of the terms of a sum
-_MAX_MEAN_NOTES = 12.0  # per board
 
 
 class BoardNetwork(BoardModel):
@@ -37,6 +36,7 @@ class BoardNetwork(BoardModel):
         message_size: int = 32,
         hidden_sizes: Sequence[int] = (32, 64),
         activation: str = "relu",
+        max_mean_notes: int = 12,
     ) -> None:
         """Build the layers.
 
@@ -46,6 +46,7 @@ class BoardNetwork(BoardModel):
             message_size: the length of a note, at least 2.
             hidden_sizes: the width of the layers for each row and board, and then those for each bid.
             activation: that of the hidden layers.
+            max_mean_notes: the mean number of notes per board above which readers scale the boards down.
         """
         super().__init__(
             input_size,
@@ -53,7 +54,9 @@ class BoardNetwork(BoardModel):
             message_size=check_integer("model.message_size", message_size, 2, ConfigurationError),
             hidden_sizes=list(hidden_sizes),
             activation=activation,
+            max_mean_notes=check_integer("max_mean_notes", max_mean_notes, 1, ConfigurationError),
         )
+        self.max_mean_notes = max_mean_notes
         width, *bid_sizes = hidden_sizes
         self.activation = make_activation(activation)
         self.encoder = nn.Linear(input_size, width)
@@ -79,7 +82,7 @@ class BoardNetwork(BoardModel):
 
     def scores(self, reading: Reading) -> torch.Tensor:
         """Judge each of a bidder's rows by its board, and score the row at stake with the whole route."""
-        news = self._news(_scaled_down(reading), reading.step)
+        news = self._news(_scaled_down(reading, self.max_mean_notes), reading.step)
         shift = self.shift(news).index_select(0, reading.board)
         scale = self.scale(news).index_select(0, reading.board)
         related = self.base(reading.features) + shift + self.query(reading.features) * scale
@@ -100,11 +103,11 @@ class BoardNetwork(BoardModel):
         return self.activation(self.compare(torch.cat(parts, dim=1)))
 
 
-def _scaled_down(reading: Reading) -> torch.Tensor:
-    """Return the boards (K, C) as if those of each step had at most `_MAX_MEAN_NOTES` notes on average."""
+def _scaled_down(reading: Reading, max_mean_notes: int) -> torch.Tensor:
+    """Return the boards (K, C) as if those of each step had at most ``max_mean_notes`` on average."""
     step = reading.step
     mean_notes = torch.bincount(step, reading.counts)[step] / torch.bincount(step)[step]  # (K,)
-    return reading.boards / (mean_notes / _MAX_MEAN_NOTES).clamp(min=1.0).to(reading.boards)[:, None]
+    return reading.boards / (mean_notes / max_mean_notes).clamp(min=1.0).to(reading.boards)[:, None]
 
 
 def _bounded(values: torch.Tensor) -> torch.Tensor:

@@ -320,6 +320,7 @@ _ADDED_SETTINGS = (
     "environment.validation_options",
     "model.bidding",
     "model.convolution",
+    "model.max_mean_notes",
     "training.agent_ids",
     "training.clip_reward_outliers",
     "training.initial_checkpoint",

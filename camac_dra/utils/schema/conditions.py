@@ -84,6 +84,7 @@ class If(Enum):
     ATTENDS = "model.network", "is", "attention", "communication"
     GNN = "model.network", "is", "gnn"
     COMMUNICATES = "model.network", "is", "communication", "boards"
+    BOARDS = "model.network", "is", "boards"
     CUSTOM_NETWORK = "model.network", "is", _DOTTED
     # Credit and agreement
     NOT_FAIRNESS = "environment.reward_function", "is not", "fairness"

@@ -105,6 +105,9 @@ class ModelConfig(Section):
     message_size: Count = setting(
         8, "Set the length of a message to a neighbour, or of a note on a board.", If.COMMUNICATES
     )
+    max_mean_notes: Count = setting(
+        12, "Readers scale boards down if they hold more than this many notes on average.", If.BOARDS
+    )
     options: dict[str, Any] = setting(
         dict,
         "These extra arguments are passed to the constructor of your custom model class. The settings "
