@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-import matplotlib as mpl
 import numpy as np
 from matplotlib.figure import Figure
 
@@ -13,7 +12,7 @@ _BLUE, _GREY = "#1f5fbf", "#666666"
 
 
 def draw_losses(path: Path, curve: Mapping[float, np.ndarray], rule: float, silent: float) -> None:
-    """Write an SVG file. ``curve`` maps a share of lost messages to each seed's gap, in per cent."""
+    """Write an image file. ``curve`` maps a share of lost messages to each seed's gap, in per cent."""
     shares, by_seed = 100.0 * np.array(list(curve)), np.array(list(curve.values()))
     figure = Figure(figsize=(6.4, 3.4), layout="constrained")
     axes = figure.subplots()
@@ -24,5 +23,4 @@ def draw_losses(path: Path, curve: Mapping[float, np.ndarray], rule: float, sile
     axes.set(xlabel="lost messages (%)", ylabel="above the best known makespan (%)", ylim=(0.0, None))
     axes.spines[["top", "right"]].set_visible(False)
     axes.legend(loc="lower right", frameon=False)
-    with mpl.rc_context({"svg.fonttype": "none", "svg.hashsalt": "talking_shop"}):
-        figure.savefig(path, metadata={"Date": None, "Creator": None})
+    figure.savefig(path, dpi=120)

@@ -181,7 +181,7 @@ class Benchmark(Resumable):
         yield "without losses, the makespans are those of evaluate" if is_same else "MISSED: other makespans"
         yield target("points lost with a tenth of the messages", (curve[0.1] - curve[0.0]).mean(), 1.5)
         lines = {"best rule": self._best_rule(count)[1], "silent": self.played("silent")[:, :count].mean()}
-        draw_losses(self.output / "talking_shop.svg", curve, lines["best rule"], lines["silent"])
+        draw_losses(self.output / "talking_shop.png", curve, lines["best rule"], lines["silent"])
         yield f"on the same shops: {json.dumps(lines)}"
 
     def killed(self) -> Iterator[str]:
