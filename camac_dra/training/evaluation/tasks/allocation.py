@@ -145,9 +145,7 @@ class AllocationTask(Task):
         from camac_dra.training.evaluation.allocation.savings import LEARNING
         from camac_dra.training.online_learning import LearningPolicy, learns_online
 
-        training = self.config.training
-        seed = training.evaluation_seed
-        seconds = training.evaluation_time_limit
+        seconds = self.config.training.evaluation_time_limit
         if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
             learning = LearningPolicy(policy)
         has_untrained = has_starting_weights(policy)
@@ -183,17 +181,29 @@ class AllocationTask(Task):
         if unheard is not None:
             begin_stage(NO_MESSAGES)
             results.append(unheard())
+        return self._build_comparison(policy, run, results, baselines, left_out)
+
+    def _build_comparison(
+        self,
+        policy: RequestPolicy,
+        run: str,
+        results: Sequence[EvaluationResult],
+        baselines: BaselineResults,
+        left_out: Mapping[str, str],
+    ) -> Comparison:
+        """Summarise the ``results``, the policy's first. ``left_out`` says why rows of agents are missing."""
+        from camac_dra.models.acting import JointPolicy
+
         audit = audit_comparison(self.config, policy, run)
         rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
-        left_out |= baselines.left_out
         played = len(results[0].efficiency)
         return self._comparison_factory(results, baselines)(
             rows,
             baselines.reference,
             played,
-            seed,
-            left_out,
+            self.config.training.evaluation_seed,
+            {**left_out, **baselines.left_out},
             run,
             action_mode=mode,
             audit=audit,
