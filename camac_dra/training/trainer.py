@@ -30,7 +30,6 @@ from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
     find_environment_change,
-    overridden_methods,
     warn_of_unused_changes,
 )
 from camac_dra.training.environments import vector_factory
@@ -47,6 +46,7 @@ from camac_dra.utils.config.requirements import (
     sampled,
 )
 from camac_dra.utils.config.validation import plain, warn_once
+from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.progress import Display

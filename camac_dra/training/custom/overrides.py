@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -21,6 +21,7 @@ from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
 from camac_dra.utils.config.validation import plain, shown, warn_once
+from camac_dra.utils.customisation import function_of, overridden_methods
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
 # The methods that an episode calls. They are captured at import time, to detect patches of the class too.
@@ -39,15 +40,6 @@ _REQUIRED_ATTRIBUTES = (
     "action_space",
 )
 _PROBE_ROWS = 64
-
-
-def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:
-    """Return the methods in ``names`` that are overridden by a subclass of ``base`` or on the instance."""
-    return [name for name in names if _function(instance, name) is not getattr(base, name)]
-
-
-def _function(instance: Any, name: str) -> Any:
-    return getattr(getattr(instance, name, None), "__func__", None)
 
 
 # Environments
@@ -73,7 +65,7 @@ def find_environment_change(env: Environment) -> str | None:
     """
     inner = getattr(env.step, "__self__", env)  # unwraps a wrapper that only forwards step
     for name, function in _EPISODE_METHODS.items():
-        if _function(env if name in ("step", "reset") else inner, name) is not function:
+        if function_of(env if name in ("step", "reset") else inner, name) is not function:
             return name
     core = env.core
     if env.observation_space != core.single_observation_space or env.action_space != core.single_action_space:

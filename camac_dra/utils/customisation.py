@@ -1,0 +1,63 @@
+"""Detection of users' overrides and assignments, so that none is ignored in silence."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from camac_dra.utils.config.validation import warn_once
+
+Value = TypeVar("Value")
+
+
+def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:
+    """Return the methods in ``names`` that are overridden by a subclass of ``base`` or on the instance."""
+    return [name for name in names if function_of(instance, name) is not getattr(base, name)]
+
+
+def function_of(instance: Any, name: str) -> Any:
+    """Return the function behind a bound method, or None if the attribute is anything else."""
+    return getattr(getattr(instance, name, None), "__func__", None)
+
+
+def accepts(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> bool:
+    """Return whether a function's signature allows this call."""
+    try:
+        inspect.signature(function).bind(*arguments, **keywords)
+    except TypeError:
+        return False
+    return True
+
+
+class Fixed(Generic[Value]):
+    """An attribute that only the constructor sets. Assigning another value later causes a warning.
+
+    The value is stored nonetheless, as released programs may rely on reading it. Reading costs nothing extra.
+    """
+
+    def __init__(self, remedy: str) -> None:
+        """``remedy`` is a sentence that says what to do instead."""
+        self._remedy = remedy
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def __set__(self, instance: object, value: Value) -> None:
+        if not _is_same(vars(instance).get(self._name, value), value):
+            warn_once(
+                f"{type(instance).__name__}.{self._name} was assigned a new value, but the object was built "
+                f"for the old one. {self._remedy}"
+            )
+        vars(instance)[self._name] = value
+
+    if TYPE_CHECKING:
+
+        def __get__(self, instance: object, owner: type | None = None) -> Value: ...
+
+
+def _is_same(first: object, second: object) -> bool:
+    try:
+        return first is second or bool(first == second)
+    except (ValueError, RuntimeError):  # the truth of an array or a tensor
+        return False
