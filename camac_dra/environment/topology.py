@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import numpy as np
 
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import TopologyError, check_one_of
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 
@@ -36,6 +37,8 @@ class Topology:
         agents: names of the N agents; an agent's index is its position in this list.
         version: the number of changes so far, for invalidating cached views of the graph.
     """
+
+    agents: Fixed[list[str]] = Fixed("Create a new Topology")
 
     def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] = ()) -> None:
         """Build a graph over `agents` with the edges in `connections`.
@@ -334,6 +337,35 @@ class Topology:
 
             self._graph = complete_graph(len(self.agents))
         return self._graph
+
+
+class CurrentTopology:
+    """Forwards to an environment's topology, so that its readers follow when another one is assigned."""
+
+    def __init__(self, topology: Topology) -> None:
+        self.topology = topology
+        self.is_assigned = False
+
+    @property
+    def version(self) -> int:
+        """The topology's version. It is read in every step, for which `__getattr__` is too slow."""
+        return self.topology.version
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(object.__getattribute__(self, "topology"), name)  # unset during unpickling
+
+    def assign(self, topology: Topology) -> None:
+        """Switch to ``topology``; raise `TopologyError` unless it has the same agents in the same order."""
+        if topology is self.topology:
+            return
+        if not isinstance(topology, Topology) or topology.agents != self.topology.agents:
+            raise TopologyError(
+                "topology must be a Topology of the environment's agents, in their order, got "
+                f"{getattr(topology, 'agents', topology)!r:.80}. Use Topology(env.agent_ids, connections)"
+            )
+        topology.version = max(topology.version, self.version) + 1
+        self.topology = topology
+        self.is_assigned = True
 
 
 def _position_in_row(row: np.ndarray) -> np.ndarray:

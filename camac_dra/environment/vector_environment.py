@@ -15,7 +15,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
 from gymnasium import spaces
@@ -36,8 +36,9 @@ from camac_dra.environment.rewards.switching import switched_shares
 from camac_dra.environment.settings import environment_section, generators
 from camac_dra.environment.state import EnvironmentState, repeated
 from camac_dra.environment.step import Step, build_state
-from camac_dra.environment.topology import Topology
+from camac_dra.environment.topology import CurrentTopology, Topology
 from camac_dra.environment.vector_api import StepResult
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
 
@@ -62,7 +63,6 @@ class VectorEnvironment:
         observations: (B, N, *observation_shape) float32, as last returned by ``reset`` or ``step``.
         constraints: the capacities that groups of agents share, each agent's own limits, and the resources
             that each agent may use.
-        topology: the communication graph.
         agreement: a rule that reduces the agents' requests before they compete for capacity, or None.
         rewarder: computes the rewards, including how much credit each agent gets for the team's result.
         whole_episodes: set it if you only play episodes to their end. They then end as soon as the scenario
@@ -70,6 +70,8 @@ class VectorEnvironment:
         switch_cost: the penalty of ``training.switch_cost``, which lowers rewards but not the objective.
         schedules: those of the last finished episodes, if the scenario makes schedules.
     """
+
+    constraints: Fixed[Constraints] = Fixed("Create a new environment with environment.constraints")
 
     def __init__(
         self,
@@ -125,7 +127,9 @@ class VectorEnvironment:
         self.autoreset = autoreset
         self.constraints = Constraints.from_config(self.config)
         self.num_groups = self.constraints.num_groups
-        self.topology = Topology.generate(self.config.topology, self.agent_ids, self.config.topology_options)
+        self._topology = CurrentTopology(
+            Topology.generate(self.config.topology, self.agent_ids, self.config.topology_options)
+        )
         self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
         self._preferences = Preferences(self.config, num_envs)
         self._observer = self._build_observer()
@@ -154,9 +158,19 @@ class VectorEnvironment:
         if self.endless:  # mid-episode is furthest from both the empty start and the final rush
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
         num_preferences = self._preferences.num_features
+        topology = cast(Topology, self._topology)
         return make_observer(
-            config, self.constraints, self.topology, self.dynamics, self.num_envs, num_preferences
+            config, self.constraints, topology, self.dynamics, self.num_envs, num_preferences
         )
+
+    @property
+    def topology(self) -> Topology:
+        """The communication graph. An assigned one applies from the next step; the spaces stay the same."""
+        return self._topology.topology
+
+    @topology.setter
+    def topology(self, topology: Topology) -> None:
+        self._topology.assign(topology)
 
     # Spaces and actions -----------------------------------------------------------------------------
 
@@ -510,7 +524,8 @@ class VectorEnvironment:
 
     def _begin_episodes(self) -> None:
         """Start new episodes in all environments."""
-        self._log = EpisodeLog(self._rngs, self._episode, self._preferences.fixed, self.topology)
+        topology = cast(Topology, self._topology)
+        self._log = EpisodeLog(self._rngs, self._episode, self._preferences.fixed, topology)
         rng = self._rngs["exogenous"]
         config = self.config
         weights = self._tile(drawn_weights(config, rng, self.dynamics.num_envs))  # (B, N)

@@ -44,7 +44,7 @@ class Fixed(Generic[Value]):
         self._name = name
 
     def __set__(self, instance: object, value: Value) -> None:
-        if not _is_same(vars(instance).get(self._name, value), value):
+        if not is_same(vars(instance).get(self._name, value), value):
             warn_once(
                 f"{type(instance).__name__}.{self._name} was assigned a new value, but the object was built "
                 f"for the old one. {self._remedy}"
@@ -56,7 +56,8 @@ class Fixed(Generic[Value]):
         def __get__(self, instance: object, owner: type | None = None) -> Value: ...
 
 
-def _is_same(first: object, second: object) -> bool:
+def is_same(first: object, second: object) -> bool:
+    """Return whether two values are equal. Distinct arrays count as different."""
     try:
         return first is second or bool(first == second)
     except (ValueError, RuntimeError):  # the truth of an array or a tensor

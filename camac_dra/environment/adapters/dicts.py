@@ -19,8 +19,11 @@ from gymnasium import spaces
 
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.settings import coordination_section
+from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config.validation import plain, shown, warn_once
+from camac_dra.utils.customisation import Fixed, is_same, overridden_methods
 from camac_dra.utils.errors import ActionError, ConfigurationError, ResourceError, check_one_of
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -67,10 +70,10 @@ class ResourcePool:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
         capacity = self._capacity_of(resource_id)
-        total = self.allocated[resource_id] + _check_amount(f"amount of {resource_id!r}", amount)
-        if total > capacity * (1.0 + _ROUNDING):
+        amount = _check_amount(f"amount of {resource_id!r}", amount)
+        if amount > self.get_available(resource_id) + capacity * _ROUNDING:
             return False
-        self.allocated[resource_id] = min(total, capacity)
+        self.allocated[resource_id] = min(self.allocated[resource_id] + amount, capacity)
         return True
 
     def deallocate(self, resource_id: str, amount: float) -> float:
@@ -128,7 +131,6 @@ class Environment:
             never reads it.
         resources: a `ResourcePool` with each resource's configured capacity and the amount granted in the
             last step. That amount is capped at the capacity.
-        topology: the communication graph.
         core: the underlying `VectorEnvironment`, with one environment.
         agent_ids, resource_ids: names, in the order used by all arrays.
         observation_space, action_space: shared by all agents. An observation is normally a vector. If
@@ -138,6 +140,9 @@ class Environment:
         episodes_begun: the number of resets, which agents use to detect a new episode.
         episode_measures: metrics of the last finished episode (`compute_episode_metrics`); initially empty.
     """
+
+    agent_ids: Fixed[list[str]] = Fixed("Create a new environment with environment.agent_names")
+    resource_ids: Fixed[list[str]] = Fixed("Create a new environment with environment.resource_limits")
 
     def __init__(
         self, config: EnvironmentConfig | Mapping[str, Any], agreement: Agreement | None = None
@@ -158,7 +163,6 @@ class Environment:
         self.config: dict[str, Any] = self.core.config.model_dump()
         self.coordination = coordination_section(config)
         self.agents: dict[str, Any] = {}
-        self.topology = self.core.topology
         self.agent_ids = self.core.agent_ids
         self.resource_ids = self.core.resource_ids
         self.observation_space = self.core.single_observation_space
@@ -169,6 +173,19 @@ class Environment:
         self.episode_measures: dict[str, float] = {}
         self._last_result: StepResult | None = None
         self._index = {agent: index for index, agent in enumerate(self.agent_ids)}
+        self._as_built = self.core.config.model_dump(), dict(self.resources.capacities)
+
+    @property
+    def topology(self) -> Topology:
+        """The communication graph. You can assign a `Topology` of ``agent_ids``.
+
+        Observations follow it from the next step, and keep their shape. A `Trainer` trains on it too.
+        """
+        return self.core.topology
+
+    @topology.setter
+    def topology(self, topology: Topology) -> None:
+        self.core.topology = topology
 
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.
@@ -180,6 +197,7 @@ class Environment:
             ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
         """
         self.core.reset(seed)
+        warn_of_unused_parts(self)
         self.running = True
         self._last_result = None
         self.episodes_begun += 1
@@ -359,6 +377,36 @@ class Environment:
             agent: {name: column[index] for name, column in columns.items()}
             for index, agent in enumerate(self.agent_ids)
         }
+
+
+def warn_of_unused_parts(env: Environment) -> None:
+    """Warn about changes to the parts of ``env`` that its steps do not read, such as ``env.config``."""
+    config, capacities = env._as_built
+    _warn_of_edits("env.config", env.config, config)
+    _warn_of_edits("env.resources.capacities", env.resources.capacities, capacities)
+    for name in overridden_methods(env.resources, ResourcePool, ["allocate", "deallocate", "get_available"]):
+        warn_once(
+            f"env.resources.{name} is overridden, but the environment never calls it: the pool only records "
+            "the grants. To decide them, set environment.mechanism"
+        )
+    if overridden_methods(env.topology, Topology, ["get_neighbors"]):
+        warn_once(
+            "env.topology.get_neighbors is overridden, but observations and protocols follow the topology's "
+            "edges. To change them, assign a Topology with other connections"
+        )
+
+
+def _warn_of_edits(path: str, record: Any, built: Any) -> None:
+    if is_same(record, built):
+        return
+    if isinstance(record, Mapping) and isinstance(built, Mapping):
+        for key, value in built.items():
+            _warn_of_edits(f"{path}[{key!r}]", plain(record.get(key, value)), plain(value))
+    elif not isinstance(built, Mapping):  # a subclass may keep a configuration object of its own
+        warn_once(
+            f"{path} was changed to {shown(record)}, which has no effect on env or on training. Create a new "
+            "environment with that setting"
+        )
 
 
 def _format_step(env: VectorEnvironment, result: StepResult) -> str:

@@ -157,7 +157,7 @@ def held_out_data(core: VectorEnvironment) -> Iterator[None]:
         yield
     else:
         other = VectorEnvironment(held_out, agreement=core.agreement, autoreset=False)
-        other.topology.changes = core.topology.changes
+        other.topology = core.topology
         # Assigning env.core would not reach the environment inside a wrapper.
         contents = core.__dict__
         core.__dict__ = other.__dict__

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
 import torch
 
 from camac_dra.environment.adapters.dicts import Environment
@@ -28,7 +29,7 @@ from camac_dra.utils.config.config_loader import as_dict, build_config, import_p
 from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
-from camac_dra.utils.schema.topology import EdgeConfig
+from camac_dra.utils.schema.topology import EdgeConfig, TopologyOptions
 
 
 def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> Config:
@@ -103,12 +104,17 @@ def sync_config(config: Config, env: Environment) -> Config:
     if mechanism != config.environment.mechanism:
         config = config.with_value("environment.mechanism", mechanism)
         config = config.with_value("coordination.conflict_resolver", None)  # an alias of the mechanism
-    edges = [
-        EdgeConfig(agents=[env.agent_ids[int(a)], env.agent_ids[int(b)]], weight=weight)
-        for a, b, weight in env.topology.changes.tolist()
-    ]
-    if not edges:
+    topology = env.topology
+    rows = topology.changes.tolist()
+    if env.core._topology.is_assigned:
+        is_implicit = topology._graph is None  # complete, with more edges than are worth listing
+        rows = [] if is_implicit else np.column_stack([topology.edges, topology.weights]).tolist()
+        config = config.with_value("environment.topology", "fully_connected" if is_implicit else "edges")
+        config = config.with_value("environment.topology_options", TopologyOptions())  # type: ignore[call-arg]
+    elif not rows:
         return config
+    names = topology.agents
+    edges = [EdgeConfig(agents=[names[int(a)], names[int(b)]], weight=weight) for a, b, weight in rows]
     if config.environment.observation_type == "graph":  # keep the observation shape fixed
         config = config.with_value("environment.max_neighbors", env.observation_space.shape[0] - 1)
     return config.with_value("environment.topology_options.edges", edges)

@@ -2,25 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 import torch
 
 from camac_dra.coordination.agreement import ProtocolAgreement
-from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.adapters.dicts import Environment, warn_of_unused_parts
 from camac_dra.environment.agreement import AGREEMENTS
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.rewards.reward import Rewarder
+from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.base import BaseModel, has_own_forward
 from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
-from camac_dra.utils.config.validation import plain, shown, warn_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import function_of, overridden_methods
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
@@ -92,6 +92,7 @@ def find_core_change(core: VectorEnvironment) -> str | None:
         "core.constraints": all(
             np.array_equal(getattr(core.constraints, name), getattr(configured, name)) for name in limits
         ),
+        "topology": _is_plain(core.topology, Topology),
         "core.agreement": builtin_agreement,
         "preference": core._preferences.fixed is None,
         "deferral price": core._deferral_price is None,
@@ -117,20 +118,7 @@ def warn_of_unused_changes(env: Environment) -> None:
         env, Environment, ["step"]
     ):
         warn_once(f"{name}.step_requests is not called by a Trainer. Override step() instead")
-    problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
-    records = {
-        "env.config": (env.config, problem.model_dump()),
-        "env.resources.capacities": (env.resources.capacities, problem.capacities),
-    }
-    for path, (record, settings) in records.items():
-        if not isinstance(record, Mapping) or record == settings:
-            continue
-        for key, value in settings.items():
-            if plain(record.get(key, value)) != plain(value):
-                warn_once(
-                    f"{path}[{key!r}] was changed to {shown(record[key])}, which has no effect on env or on "
-                    "training. Create a new environment with that setting"
-                )
+    warn_of_unused_parts(env)
 
 
 # Models
