@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import io
 import json
+import logging
 import math
 import os
 import secrets
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     import numpy as np
     import pandas as pd
 
+_log = logging.getLogger(__name__)
 SUFFIXES = (".json", ".csv", ".hdf5")
 _READ_ONLY_TABLE_SUFFIXES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")
 PARTIAL = ".partial"
@@ -59,6 +61,8 @@ class FileHandler:
             TraceError: the file or dataset is missing or corrupt, or a JSON file contains NaN.
         """
         suffix = ".csv" if _is_table(path) else _suffix(path)
+        if dataset is not None and suffix != ".hdf5":
+            _log.warning("%s: dataset %r has no effect, since only HDF5 files have datasets", path, dataset)
         try:
             if suffix == ".json":
                 text = Path(path).read_text(encoding="utf-8")
@@ -105,7 +109,7 @@ class DataLoader:
 
         The separator, decimal sign, encoding and title rows are detected.
         """
-        path = self.data_path / filename if _is_table(filename) else self._path(filename, ".csv")
+        path = Path(self.data_path, filename) if _is_table(filename) else self._path(filename, ".csv")
         return FileHandler.load(path)
 
     def load_json(self, filename: str) -> dict[str, Any]:
@@ -130,7 +134,7 @@ class DataLoader:
     def _path(self, filename: str, suffix: str) -> Path:
         if Path(filename).suffix.lower() != suffix:
             raise ConfigurationError(f"filename must end in {suffix}, got {filename!r}")
-        return self.data_path / filename
+        return Path(self.data_path, filename)
 
 
 def _is_table(path: StrPath) -> bool:

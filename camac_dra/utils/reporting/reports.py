@@ -58,14 +58,18 @@ class MetricsExporter:
         - ``hdf5``: one array per metric.
         - ``html``: a report page.
         """
-        if output_format not in FORMATS:
-            raise ConfigurationError(
-                f"output_format must be one of {', '.join(FORMATS)}, got {output_format!r}"
-            )
         self.output_format = output_format
+        self._check_format()
+
+    def _check_format(self) -> None:
+        if self.output_format not in FORMATS:
+            raise ConfigurationError(
+                f"output_format must be one of {', '.join(FORMATS)}, got {self.output_format!r}"
+            )
 
     def export(self, metrics: Mapping[str, Any], path: StrPath) -> None:
         """Write all metrics to ``path`` atomically."""
+        self._check_format()
         if self.output_format == "html":
             self.export_html_report(metrics, path)
         elif self.output_format == "csv":
