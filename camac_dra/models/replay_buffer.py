@@ -45,9 +45,25 @@ class ExperienceBuffer:
 
     def __init__(self, max_size: int = 100_000, *, seed: int | np.random.Generator | None = None) -> None:
         """``seed`` is the seed or the random generator used for sampling."""
-        self.max_size = check_integer("max_size", max_size, 1, ConfigurationError)
+        self._max_size = check_integer("max_size", max_size, 1, ConfigurationError)
         self._rng = np.random.default_rng(seed)
+        self._added: int
         self.clear()
+
+    @property
+    def max_size(self) -> int:
+        """The capacity, in transitions. Assigning another one keeps the latest transitions that fit."""
+        return self._max_size
+
+    @max_size.setter
+    def max_size(self, max_size: int) -> None:
+        if check_integer("max_size", max_size, 1, ConfigurationError) == self._max_size:
+            return
+        latest = np.arange(self._added - min(len(self), max_size), self._added) % self._max_size
+        for name, column in self._columns.items():
+            self._columns[name] = np.zeros((max_size, *column.shape[1:]), column.dtype)
+            self._columns[name][: len(latest)] = column[latest]
+        self._max_size, self._added = int(max_size), len(latest)
 
     def clear(self) -> None:
         """Remove all transitions, so that the buffer can be refilled with transitions of any one shape."""
@@ -55,7 +71,7 @@ class ExperienceBuffer:
         self._added = 0
 
     def __len__(self) -> int:
-        return min(self._added, self.max_size)
+        return min(self._added, self._max_size)
 
     def is_ready(self, batch_size: int) -> bool:
         """Return whether the buffer holds at least ``batch_size`` transitions."""
@@ -89,13 +105,31 @@ class ExperienceBuffer:
         self.extend(Transitions(state[None], action[None], np.array([reward]), next_state[None], discount))
 
     def extend(self, new: Transitions) -> None:
-        """Add a batch of transitions, overwriting the oldest ones if the buffer is full."""
+        """Add a batch of transitions, overwriting the oldest ones if the buffer is full.
+
+        A column's type is widened if necessary, for example when an action of 0.7 follows an action of 0.
+
+        Raises:
+            ExperienceError: a column's shape differs from the stored one; the buffer is left unchanged.
+        """
         rows = {name: column for name in COLUMNS if (column := getattr(new, name)) is not None}
         for name, column in rows.items():
+            stored = self._columns.get(name, column).shape[1:]
+            if column.shape[1:] != stored:
+                if _squeezed(column.shape[1:]) != _squeezed(stored):
+                    raise ExperienceError(
+                        f"{name} must have shape {stored} like the stored ones, got {column.shape[1:]}"
+                    )
+                rows[name] = column.reshape(len(column), *stored)
+        for name, column in rows.items():
             if name not in self._columns:
-                self._columns[name] = np.zeros((self.max_size, *column.shape[1:]), _storage_dtype(column))
+                self._columns[name] = np.zeros(
+                    (self.max_size, *column.shape[1:]), _storage_dtype(column.dtype)
+                )
                 if self._added:  # masks, which older checkpoints omit if all actions were valid
                     self._columns[name][:] = True
+            elif column.dtype != self._columns[name].dtype:
+                self._columns[name] = _widened(self._columns[name], column.dtype)
         count = min(len(new), self.max_size)
         indices = (self._added + np.arange(count)) % self.max_size
         for name, column in rows.items():
@@ -169,6 +203,18 @@ class ExperienceBuffer:
         self._rng.bit_generator.state = state["generator"]
 
 
-def _storage_dtype(column: np.ndarray) -> Any:
-    """Return float32 for a floating-point column, and the column's dtype otherwise."""
-    return np.float32 if np.issubdtype(column.dtype, np.floating) else column.dtype
+def _storage_dtype(dtype: np.dtype[Any]) -> Any:
+    """Return float32 for a floating-point type, and the type itself otherwise."""
+    return np.float32 if dtype.kind == "f" else dtype
+
+
+def _widened(stored: np.ndarray, dtype: np.dtype[Any]) -> np.ndarray:
+    """Return ``stored`` in a type that also holds values of ``dtype``, copying it only if necessary."""
+    kinds = {stored.dtype.kind, dtype.kind}
+    if len(kinds) > 1 and not kinds <= set("biuf"):  # NumPy would turn numbers into text
+        return stored.astype(object, copy=False)
+    return stored.astype(_storage_dtype(np.promote_types(stored.dtype, dtype)), copy=False)
+
+
+def _squeezed(shape: tuple[int, ...]) -> list[int]:
+    return [size for size in shape if size != 1]

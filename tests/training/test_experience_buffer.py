@@ -82,3 +82,43 @@ def test_invalid_sample_size_or_buffer_capacity_is_rejected() -> None:
         filled(3).sample(4)
     with pytest.raises(ConfigurationError, match="max_size must be a whole number of at least 1, got 0"):
         ExperienceBuffer(0)
+
+
+def stored_actions(buffer: ExperienceBuffer, actions: list[Any]) -> set[str]:
+    """Add a transition for each action, and return the distinct actions that are sampled afterwards."""
+    for action in actions:
+        buffer.add((np.zeros(2), action, 1.0, np.zeros(2), False))
+    return {repr(row[1]) for _ in range(100) for row in buffer.sample(1)}
+
+
+@pytest.mark.parametrize(
+    ("added", "sampled"),
+    [
+        ([0, 0.75, 1], [0.0, 0.75, 1.0]),
+        ([[0, 1], [0.5, 0.25]], [[0.0, 1.0], [0.5, 0.25]]),
+        ([True, 3], [1, 3]),
+        ([np.int8(1), 1000], [1, 1000]),
+        ([np.uint8(1), -1], [1, -1]),
+        (["up", "down"], ["up", "down"]),
+        ([1, "wait", None], [1, "wait", None]),
+        ([1, [2]], [1, 2]),
+    ],
+)
+def test_first_action_does_not_narrow_the_type_of_later_ones(added: list[Any], sampled: list[Any]) -> None:
+    assert stored_actions(ExperienceBuffer(8, seed=0), added) == set(map(repr, sampled))
+
+
+@pytest.mark.parametrize(("first", "second"), [([1, 2], 0.5), ([1, 2], [3]), (1, [2, 3])])
+def test_action_of_another_shape_is_refused_instead_of_broadcast(first: Any, second: Any) -> None:
+    buffer = ExperienceBuffer(8, seed=0)
+    with pytest.raises(ExperienceError, match="actions must have shape"):
+        stored_actions(buffer, [first, second])
+    assert stored_actions(buffer, []) == {repr(first)}
+
+
+@pytest.mark.parametrize(("max_size", "kept"), [(2, "56"), (5, "23456"), (9, "23456")])
+def test_assigned_max_size_keeps_the_latest_transitions(max_size: int, kept: str) -> None:
+    buffer = ExperienceBuffer(4, seed=0)
+    stored_actions(buffer, list(range(6)))
+    buffer.max_size = max_size
+    assert stored_actions(buffer, [6]) == set(kept)
