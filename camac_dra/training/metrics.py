@@ -88,12 +88,19 @@ class MetricsTracker:
         MetricsExporter(suffix.removeprefix(".")).export(self.to_dict(), path)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return all metrics as plain values, nested by section and name."""
+        """Return all metrics as plain values, nested by section and name.
+
+        A section that has the name of a metric is not nested: ``loss`` and ``loss/actor`` are both top-level.
+        """
         nested: dict[str, Any] = {}
         everything: dict[str, Any] = {name: list(values) for name, values in self._series.items()}
-        for name, value in {**everything, **self._values}.items():
+        everything |= self._values
+        for name, value in everything.items():
             section, _, rest = name.rpartition("/")
-            (nested.setdefault(section, {}) if section else nested)[rest] = value
+            if section and section not in everything:
+                nested.setdefault(section, {})[rest] = value
+            else:
+                nested[name] = value
         return nested
 
     def load_dict(self, content: Mapping[str, Any]) -> None:

@@ -89,3 +89,16 @@ def test_load_dict_rejects_malformed_content_without_side_effects() -> None:
         with pytest.raises(CheckpointError, match="metrics must map names to numbers or lists of numbers"):
             tracker.load_dict(content)  # type: ignore[arg-type]
     assert tracker.get_summary() == filled_tracker().get_summary()
+
+
+@pytest.mark.parametrize("names", [("loss/actor", "loss"), ("loss", "loss/actor")])
+def test_metric_may_have_the_name_of_a_section(names: tuple[str, str], tmp_path: Path) -> None:
+    tracker = MetricsTracker()
+    for value, name in enumerate(names):
+        tracker.record(name, value)
+    summary = tracker.get_summary()
+    assert [summary[f"{name}/last"] for name in names] == [0.0, 1.0]
+    tracker.export(tmp_path / "metrics.json")
+    loaded = MetricsTracker()
+    loaded.load_dict(json.loads((tmp_path / "metrics.json").read_text()))
+    assert [loaded.series(name) for name in names] == [[0.0], [1.0]]
