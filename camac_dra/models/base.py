@@ -24,7 +24,7 @@ import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from importlib import import_module
-from typing import Any
+from typing import Any, ClassVar
 
 import torch
 from torch import nn
@@ -32,6 +32,8 @@ from torch import nn
 from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
 from camac_dra.models.deciding import Decider
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS
@@ -42,6 +44,11 @@ class BaseModel(nn.Module, ABC):
 
     ``input_size`` is the number of features per state, and ``output_size`` the number of outputs per state.
     """
+
+    input_size: Fixed[int] = Fixed("Create a new model")
+    output_size: Fixed[int] = Fixed("Create a new model")
+    # The entries of `get_config` that affect only training, and so need not match those of a saved model
+    _hyperparameters: ClassVar[tuple[str, ...]] = ("learning_rate",)
 
     def __init__(self, input_size: int, output_size: int, **options: Any) -> None:
         """Store the sizes and any other constructor arguments (plain values), which `get_config` returns."""
@@ -109,8 +116,9 @@ class BaseModel(nn.Module, ABC):
         """Load weights from a file without executing any code in it. On failure the model is unchanged.
 
         Args:
-            path: a file that ``save`` wrote for the same class and configuration. It may also be the
-                ``model_weights.pt`` of a checkpoint folder; the model then acts like the trained policy.
+            path: a file that ``save`` wrote for the same class and architecture. It may also be the
+                ``model_weights.pt`` of a checkpoint folder; the model then acts like the trained policy. The
+                model keeps its own hyperparameters, such as the learning rate.
             policy: the policy to load if the checkpoint has several.
 
         Raises:
@@ -120,12 +128,13 @@ class BaseModel(nn.Module, ABC):
             with reporting_corruption(path):
                 self.act_as(read_policy(folder, policy))
             return
+        if policy is not None:
+            warn_once(f"{path}: policy {policy!r} has no effect, since this file holds a single model")
         content = read_model_file(path)
-        expected = (class_path(type(self)), self.get_config())
-        if (content["class"], content["config"]) != expected:
+        if not describes(content, self):
             raise CheckpointError(
                 f"{path}: was saved from a different model. The file contains {content['class']} with "
-                f"{content['config']}, but this model is {expected[0]} with {expected[1]}"
+                f"{content['config']}, but this model is {class_path(type(self))} with {self.get_config()}"
             )
         load_weights(self, content["weights"], str(path))
         self.load_training_state(content["training"])
@@ -183,6 +192,15 @@ class EntityModel(BaseModel):
 def class_path(model_class: type[BaseModel]) -> str:
     """Return the dotted path of a model's class."""
     return f"{model_class.__module__}.{model_class.__qualname__}"
+
+
+def describes(saved: Any, model: BaseModel) -> bool:
+    """Return whether the ``class`` and ``config`` in ``saved`` are the model's, hyperparameters aside."""
+    if not (isinstance(saved, dict) and isinstance(saved.get("config"), dict)):
+        return False
+    ignored = dict.fromkeys(model._hyperparameters)
+    is_alike = saved["config"] | ignored == {**model.get_config(), **ignored}
+    return is_alike and saved.get("class") == class_path(type(model))
 
 
 def load_model(path: StrPath) -> BaseModel:

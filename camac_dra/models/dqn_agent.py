@@ -19,6 +19,7 @@ from camac_dra.models.files import load_weights
 from camac_dra.models.replay_buffer import ExperienceBuffer
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
 from camac_dra.models.value_networks import QNetwork, best_values
+from camac_dra.utils.customisation import same_objects
 from camac_dra.utils.errors import ActionError, CheckpointError, ModelError, TrainingDivergedError
 
 
@@ -39,6 +40,11 @@ class DQNAgent(BaseModel):
     `save` stores the networks, the optimiser and the random generator, but not the replay buffer. Methods
     that take arrays work whether the model is on the CPU or on a GPU.
     """
+
+    _hyperparameters = (
+        *("learning_rate", "gamma", "double"),
+        *("target_update_freq", "batch_size", "replay_buffer_size"),
+    )
 
     def __init__(
         self,
@@ -114,6 +120,12 @@ class DQNAgent(BaseModel):
         """
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
+    def _sync_optimizer(self) -> None:
+        """Apply the current ``learning_rate``, and start a new optimiser if layers have been replaced."""
+        if not same_objects(self._optimizer.param_groups[0]["params"], self.online.parameters()):
+            del self._optimizer
+        self._optimizer.param_groups[0]["lr"] = self.learning_rate
+
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
         """Keep the optimiser state on the same device, and in the same dtype, as the weights.
 
@@ -158,6 +170,7 @@ class DQNAgent(BaseModel):
         loss = functional.smooth_l1_loss(chosen, torch.as_tensor(targets, device=device))
         if not torch.isfinite(loss):
             raise TrainingDivergedError(f"the Q-learning loss must be finite, got {loss.item()}")
+        self._sync_optimizer()
         self._optimizer.zero_grad()
         loss.backward()
         self._optimizer.step()

@@ -23,6 +23,7 @@ from camac_dra.models.layers import (
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.models.value_networks import ValueNetwork
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 
 
@@ -41,6 +42,8 @@ class PolicyNetwork(BaseModel):
         actor: the network that selects actions.
         value: the critic. If there is a ``return_scaler``, the critic's outputs are normalised returns.
     """
+
+    action_space: Fixed[spaces.Space[Any]] = Fixed("Pass action_space to the constructor")
 
     def __init__(
         self,

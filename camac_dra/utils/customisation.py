@@ -56,6 +56,11 @@ class Fixed(Generic[Value]):
         def __get__(self, instance: object, owner: type | None = None) -> Value: ...
 
 
+def same_objects(first: Iterable[object], second: Iterable[object]) -> bool:
+    """Return whether two sequences hold the identical objects, in the same order."""
+    return list(map(id, first)) == list(map(id, second))
+
+
 def is_same(first: object, second: object) -> bool:
     """Return whether two values are equal. Distinct arrays count as different."""
     try:

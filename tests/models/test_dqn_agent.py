@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -124,3 +125,27 @@ def test_non_finite_loss_aborts_the_update() -> None:
     with pytest.raises(TrainingDivergedError, match="Q-learning loss must be finite, got nan"):
         agent.update(ROOMS[0], 0, 1.0, ROOMS[0], True)
     assert torch.equal(agent.online.advantage.weight, before)
+
+
+def test_loading_keeps_own_hyperparameters_and_restores_the_optimiser(tmp_path: Path) -> None:
+    transition = (np.ones(4), 1, 1.0, np.ones(4), True)
+    trained = DQNAgent(4, 3, 0.01, gamma=0.5, batch_size=2, replay_buffer_size=9, double=False, seed=0)
+    trained.update(*transition)
+    trained.save(tmp_path / "agent.pt")
+    loaded = DQNAgent(4, 3, learning_rate=0.0)
+    config = loaded.get_config()
+    loaded.load(tmp_path / "agent.pt")
+    loaded.update(*transition)
+    assert loaded.get_config() == config
+    assert np.array_equal(loaded.get_q_values(np.ones(4)), trained.get_q_values(np.ones(4)))
+    assert loaded.training_state()["optimizer"]["state"][0]["step"] == 2
+
+
+def test_update_trains_a_layer_that_was_assigned_after_the_first_update() -> None:
+    transition = (np.ones(4), 1, 1.0, np.ones(4), True)
+    agent = DQNAgent(4, 3, hidden_sizes=[8], seed=0)
+    agent.update(*transition)
+    agent.online.advantage = torch.nn.Linear(8, 3)
+    before = agent.online.advantage.bias.clone()
+    agent.update(*transition)
+    assert not torch.equal(agent.online.advantage.bias, before)

@@ -10,6 +10,7 @@ import torch
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import MLP, Seed, linear, make_generator, split_entities
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
 
@@ -24,6 +25,9 @@ class AttentionNetwork(EntityModel):
     ``output_size`` adds a linear layer that outputs that many action scores. ``width`` is the total width of
     all heads. It defaults to ``input_dim`` and must be divisible by ``num_heads``.
     """
+
+    num_heads: Fixed[int] = Fixed("Pass num_heads to the constructor, so that it is saved with the model")
+    width: Fixed[int] = Fixed("Pass width to the constructor")
 
     def __init__(
         self,

@@ -12,6 +12,8 @@ from torch.nn import functional
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import HIDDEN_GAIN, Seed, linear, make_activation, make_generator, split_entities
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 
 SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in the GATv2 paper
@@ -130,6 +132,11 @@ class GraphNeuralNetwork(EntityModel):
 
         ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
+        if overridden_methods(self, GraphNeuralNetwork, ["forward", "outputs"]) == ["forward"]:
+            warn_once(
+                f"{type(self).__name__}.forward is not used for observations: agents and training call "
+                "outputs(), which runs the layers itself. Override outputs() too"
+            )
         entities, mask = split_entities(observations, self.input_size)
         observer = entities[:, 0]
         neighbors = entities[:, 1:]
