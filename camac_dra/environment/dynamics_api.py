@@ -20,6 +20,7 @@ from camac_dra.environment.score_metric import EFFICIENCY, REWARD, SHARED_METRIC
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked, warn_once
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 
 _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps
+_RECONFIGURE = "The environment keeps the old value too. Create a new one with other settings"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +103,13 @@ class Dynamics(ABC):
     num_features: int = 0
     num_choices: int | None = None
     shuffles_instances: bool = False
+    problem: Fixed[EnvironmentConfig] = Fixed(_RECONFIGURE)
+    constraints: Fixed[Constraints] = Fixed(_RECONFIGURE)
+    num_envs: Fixed[int] = Fixed(_RECONFIGURE)
+    episode_length: Fixed[int] = Fixed(_RECONFIGURE)
+    num_agents: Fixed[int] = Fixed(_RECONFIGURE)
+    num_resources: Fixed[int] = Fixed(_RECONFIGURE)
+    cells: Fixed[tuple[int, int, int]] = Fixed(_RECONFIGURE)
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Set up ``num_envs`` parallel environments for ``problem``, subject to ``constraints``."""

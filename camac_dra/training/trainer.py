@@ -16,7 +16,7 @@ from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.base import BaseModel, class_path
+from camac_dra.models.base import BaseModel, class_path, describes
 from camac_dra.models.checkpoints import Checkpoint, read_checkpoint, reporting_corruption, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
@@ -25,7 +25,14 @@ from camac_dra.models.team import SHARED, PolicyMapping
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
-from camac_dra.training.custom.model import build_trainer_config, sync_config, upgrade_checkpoint, wrap_model
+from camac_dra.training.custom.model import (
+    adopt_config,
+    build_trainer_config,
+    sync_config,
+    upgrade_checkpoint,
+    warn_of_unused_hyperparameters,
+    wrap_model,
+)
 from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
@@ -46,7 +53,7 @@ from camac_dra.utils.config.requirements import (
     sampled,
 )
 from camac_dra.utils.config.validation import plain, warn_once
-from camac_dra.utils.customisation import overridden_methods
+from camac_dra.utils.customisation import overridden_methods, same_objects
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.progress import Display
@@ -79,9 +86,9 @@ class Trainer:
     without improvement. ``time_limit`` applies separately to each call of `train`.
 
     Attributes:
-        env: the environment passed in.
-        model: the model passed in.
-        config: the full, validated configuration.
+        env: the environment passed in. If another one is assigned, training runs directly on it.
+        model: the model passed in. It cannot be replaced.
+        config: the full, validated configuration. An assigned `Config` applies from the next call.
         metrics_tracker: rewards, losses and metrics of all training episodes, and of the last evaluation.
         episodes, env_steps: the number of training episodes and steps so far.
     """
@@ -122,7 +129,26 @@ class Trainer:
         self._stop: Any = lambda: None
         self._core = env.core  # the core that the configuration describes
         self._sequential = False  # whether to step ``env`` itself instead of a vector environment
+        # What the user's attributes held at the last look, to detect assignments
+        self._model, self._parameters = model, list(model.parameters())
+        self._config, self._stepped = self.config, (env, env.core)
+        self._model_rate = getattr(model, "learning_rate", None)
         self._sync_environment()
+
+    def _sync_assignments(self) -> None:
+        """Apply or refuse what the user has assigned to the attributes of the trainer or of its model."""
+        self._check_model_unchanged()
+        if isinstance(self.model, DQNAgent) and self.model.learning_rate != self._model_rate:
+            self._model_rate = self.model.learning_rate
+            self.config = adopt_config(self.config, self._config).with_value(
+                "model.learning_rate", self._model_rate
+            )
+        check_environment(self.env)
+        stepped = self.env, self.env.core
+        if self.config is not self._config or not same_objects(stepped, self._stepped):
+            self._config, self._stepped = adopt_config(self.config, self._config), stepped
+            self._close()
+        warn_of_unused_hyperparameters(self.model, self.config)
 
     def _sync_environment(self) -> None:
         """Bring the trainer up to date with any changes that the user has made to ``env``.
@@ -131,6 +157,7 @@ class Trainer:
         ``env`` itself or on parallel copies. If the configuration or that decision has changed, the current
         algorithm is stopped.
         """
+        self._sync_assignments()
         warn_of_unused_changes(self.env)
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
@@ -143,7 +170,7 @@ class Trainer:
         sequential = change is not None
         if plain(config.model_dump()) != plain(self.config.model_dump()) or sequential != self._sequential:
             self._close()
-        self.config = config
+        self.config = self._config = config
         self._sequential = sequential
 
     @contextmanager
@@ -188,11 +215,16 @@ class Trainer:
             TrainingDivergedError: a loss or weight is not finite. The model keeps its last finite weights.
         """
         check_integer("num_episodes", num_episodes, 1, ConfigurationError)
+        self._sync_environment()
         length = self.config.environment.max_episode_length
         if num_steps is not None:
-            length = min(length, check_integer("num_steps", num_steps, 1, ConfigurationError))
+            if check_integer("num_steps", num_steps, 1, ConfigurationError) > length:
+                warn_once(
+                    f"num_steps is {num_steps}, but episodes end after {length} steps. For longer ones, "
+                    "raise environment.max_episode_length"
+                )
+            length = min(length, int(num_steps))
         self._warn_of_skipped_methods()
-        self._sync_environment()
         self._close()
         try:
             with self._on_learner_device():
@@ -235,9 +267,9 @@ class Trainer:
         Consecutive calls reuse the same environments and workers. These are shut down when `train` is called,
         when a checkpoint is saved or loaded, or when the trainer is garbage-collected.
         """
+        self._sync_environment()
         total = self.config.training.num_episodes
         length = self.config.environment.max_episode_length
-        self._sync_environment()
         with self._on_learner_device():
             results = self._train(1, length, 1, total, min(self.env_steps, total * length))
         return {name: values[-1] for name, values in results.items()}
@@ -363,12 +395,12 @@ class Trainer:
         """
         check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
+        self._sync_environment()
         estimate_episode(self.config, num_episodes).check_requirements(
             f"num_episodes {num_episodes}", check_memory=self.config.training.check_memory
         )
         seed = self.config.training.evaluation_seed
         policy = self._policy_for(action_mode)
-        self._sync_environment()
         with self._on_learner_device():
             if self._sequential:
                 with held_out_data(self.env.core):
@@ -402,6 +434,19 @@ class Trainer:
     def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
+    def _check_model_unchanged(self) -> None:
+        """Raise `ModelError` if another model has been assigned, and warn if layers have been replaced."""
+        if self.model is not self._model:
+            raise ModelError(
+                "trainer.model was replaced, but this Trainer was built around the old model. Create a new "
+                "Trainer, or copy the weights with trainer.model.load_state_dict"
+            )
+        if not same_objects(self.model.parameters(), self._parameters):
+            warn_once(
+                f"Layers of the {type(self.model).__name__} were replaced after the Trainer was created, "
+                "and it does not train the new ones. Create a new Trainer"
+            )
+
     def _check_scalers_unchanged(self) -> None:
         """Raise `ModelError` if the model's observation scaler or return scaler has been replaced.
 
@@ -433,6 +478,7 @@ class Trainer:
         Raises:
             OutputError: the path is not writable, or the disk is full.
         """
+        self._sync_assignments()
         self._close()  # start new episodes, as a trainer that loads this checkpoint will
         learner = self._learner.get_state()
         counts = {"episodes": self.episodes, "env_steps": self.env_steps, "calls": self._calls}
@@ -456,21 +502,22 @@ class Trainer:
     def load_checkpoint(self, path: StrPath) -> None:
         """Resume from a checkpoint that `save_checkpoint` wrote for the same kind of model and environment.
 
-        This trainer keeps its own configuration. No code from the checkpoint is executed.
+        This trainer keeps its own configuration, including its learning rate. No code from the checkpoint is
+        executed.
 
         Raises:
             CheckpointError: the checkpoint is missing, damaged, or belongs to another model or environment.
                 The trainer is left unchanged.
         """
+        self._sync_assignments()
         checkpoint = read_checkpoint(path)
         if differing := checkpoint.team.differences(self._learner.team):
             raise CheckpointError(f"{path}: belongs to another environment: {'; '.join(differing.values())}")
         state = checkpoint.state
-        description = self._model_description()
-        if state.get("model") != description:
+        if not describes(state.get("model"), self.model):
             raise CheckpointError(
                 f"{path}: the checkpoint belongs to another model. The saved model is {state.get('model')}, "
-                f"but this Trainer's model is {description}"
+                f"but this Trainer's model is {self._model_description()}"
             )
         self._close()
         with (

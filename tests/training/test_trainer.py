@@ -395,7 +395,7 @@ def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_p
 def test_incompatible_checkpoints_are_rejected_without_side_effects(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
-    trainer_of(settings, dqn(double=False)).save_checkpoint(tmp_path / "other")
+    trainer_of(settings, dqn(dueling=False)).save_checkpoint(tmp_path / "other")
     trainer_of(settings, dqn()).save_checkpoint(tmp_path / "damaged")
     with (tmp_path / "damaged" / "model_weights.pt").open("r+b") as file:
         file.write(b"12345678")

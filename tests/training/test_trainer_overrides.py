@@ -13,7 +13,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from camac_dra.environment import Environment
+from camac_dra.environment import Environment, Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, PolicyNetwork, as_policy
 from camac_dra.models.policy_loading import load_policy
@@ -428,3 +428,28 @@ def test_train_warns_that_it_ignores_overrides_of_train_episode_and_evaluate(
     Own(Environment(PROBLEM), policy(), {"training": {"early_stopping": True}}).train(1)
     assert "Own.train_episode" in caplog.text
     assert "Own.evaluate" in caplog.text
+
+
+def test_checkpoint_with_another_learning_rate_loads_and_the_own_rate_applies(tmp_path: Path) -> None:
+    settings = {"training": {"learning_rate_schedule": "constant"}}
+    first, second = (
+        Trainer(Environment(PROBLEM), DQNAgent(FEATURES, LEVELS, rate, hidden_sizes=(8,)), settings)
+        for rate in (0.01, 0.002)
+    )
+    first.train(1)
+    first.save_checkpoint(tmp_path / "checkpoint")
+    second.load_checkpoint(tmp_path / "checkpoint")
+    assert torch.equal(second.model.online.advantage.weight, first.model.online.advantage.weight)
+    assert second._learner.optimizers["shared"].learning_rate == 0.002
+
+
+@pytest.mark.parametrize("kind", ["ring", "fully_connected", "edges"])
+def test_trainer_trains_on_an_assigned_topology_as_on_a_configured_one(kind: str, tmp_path: Path) -> None:
+    problem = {**PROBLEM, "num_agents": 5}
+    env = Environment({**problem, "topology": "star", "topology_options": {"edges": [{"agents": [1, 3]}]}})
+    assigned = Trainer(env, policy(), {})
+    env.topology = Topology.generate(kind, env.agent_ids)
+    configured = Trainer(Environment({**problem, "topology": kind}), policy(), {})
+    assert assigned.train(2) == configured.train(2)
+    assigned.save_checkpoint(tmp_path / "checkpoint")
+    load_policy(tmp_path / "checkpoint")

@@ -12,7 +12,11 @@ from torch import nn
 
 from camac_dra.models.files import to_plain
 from camac_dra.training.algorithms.update_rules import OPTIMIZERS, ParameterState
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, TrainingDivergedError, check_one_of
+
+_SCHEDULES = ("constant", "linear", "exponential", "cosine")
 
 
 class Optimizer:
@@ -25,6 +29,8 @@ class Optimizer:
         parameters: the trainable parameters.
         learning_rate: the current step size.
     """
+
+    parameters: Fixed[list[nn.Parameter]] = Fixed("Create a new Optimizer")
 
     def __init__(
         self,
@@ -54,6 +60,8 @@ class Optimizer:
         self._groups = [[p for p in group if p.requires_grad] for group in groups]
         self._grad_clip = grad_clip
         self.parameters = list(chain(*self._groups))
+        if {p for p in module.parameters() if p.requires_grad}.difference(self.parameters):
+            warn_once(f"parts omits trainable parameters of {type(module).__name__}, which are not optimised")
         self.learning_rate = learning_rate
         self._rule = OPTIMIZERS[kind]
         self._states: dict[int, ParameterState] = {}  # by index in `parameters`, from the first gradient on
@@ -186,8 +194,7 @@ class LearningScheduler:
     """
 
     def __init__(self, kind: str, start: float, end: float = 0.0, *, duration: float = 1.0) -> None:
-        kinds = ("constant", "linear", "exponential", "cosine")
-        check_one_of("schedule kind", kind, kinds, ConfigurationError)
+        check_one_of("schedule kind", kind, _SCHEDULES, ConfigurationError)
         self.kind = kind
         self.start = start
         self.end = end
@@ -204,4 +211,5 @@ class LearningScheduler:
             return start + progress * (end - start)
         if self.kind == "exponential":
             return start * (end / start) ** progress
+        check_one_of("schedule kind", self.kind, _SCHEDULES, ConfigurationError)  # it may have been assigned
         return end + (start - end) * 0.5 * (1.0 + math.cos(math.pi * progress))

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import copy
+import inspect
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -30,6 +32,12 @@ from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
 from camac_dra.utils.schema.topology import EdgeConfig, TopologyOptions
+
+_BUILT_FROM = (  # the settings that a trainer's networks, optimiser and replay buffer depend on
+    *("model.type", "model.hidden_sizes", "model.activation", "model.dueling", "model.recurrent_size"),
+    *("training.optimizer", "training.grad_clip", "training.replay_buffer_size", "training.critic"),
+    *("training.normalize_observations", "training.policies", "training.factored_credit"),
+)
 
 
 def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> Config:
@@ -74,6 +82,10 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     # A user's model predicts one value per action, which rules out factored credit.
     scaled = builtin_type is not None and model_config.get("normalize_observations", False)
     forced = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
+    _warn_of_overruled(
+        {"model": requested, "training": merged.get("training") or {}},
+        {"model": {"type": described["type"], "recurrent_size": None}, "training": forced},
+    )
     merged["training"] = {**(merged.get("training") or {}), **forced}
     merged["environment"] = problem.model_dump()
     checked = build_config(merged)
@@ -148,6 +160,52 @@ def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> N
                 f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was created "
                 f"with {shown(model_config[name])}. Pass {name} to the model's constructor as well"
             )
+
+
+def _warn_of_overruled(requested: Mapping[str, Any], used: Mapping[str, Mapping[str, Any]]) -> None:
+    """Warn about settings, by section, that the user has changed but that a `Trainer` decides itself."""
+    defaults = Config()
+    for section, settings in used.items():
+        for name, value in settings.items():
+            given = requested[section].get(name, value)
+            if given not in (value, getattr(getattr(defaults, section), name)):
+                warn_once(
+                    f"{section}.{name}: {shown(given)} has no effect. With this model, a Trainer uses "
+                    f"{shown(value)}"
+                )
+
+
+def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
+    """Warn if a `DQNAgent` was given hyperparameters for `update` that differ from the trainer's settings."""
+    if not isinstance(model, DQNAgent):
+        return
+    defaults = inspect.signature(DQNAgent).parameters
+    own = DQNAgent.get_config(model)
+    for name in DQNAgent._hyperparameters:
+        section = "model" if name in ModelConfig.model_fields else "training"
+        used = getattr(getattr(config, section), name)
+        if name != "learning_rate" and own[name] not in (defaults[name].default, used):
+            warn_once(
+                f"The DQNAgent's {name} of {shown(own[name])} applies only to its update(). A Trainer uses "
+                f"the setting {section}.{name}, which is {shown(used)}"
+            )
+
+
+def adopt_config(config: Any, previous: Config) -> Config:
+    """Return the ``config`` that a user has assigned to a trainer, and warn of changes that come too late.
+
+    Raises:
+        ConfigurationError: it is not a `Config`.
+    """
+    if not isinstance(config, Config):
+        raise ConfigurationError(
+            f"trainer.config must be a Config, got {type(config).__name__}. Assign "
+            "trainer.config.with_value(path, value), or create a new Trainer"
+        )
+    for path in _BUILT_FROM:
+        if attrgetter(path)(config) != attrgetter(path)(previous):
+            warn_once(f"{path} was changed after the Trainer was built from it. Create a new Trainer")
+    return config
 
 
 def _check_same_environment(

@@ -26,6 +26,7 @@ from camac_dra.training.metrics import Counters
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
 from camac_dra.training.rollout.monitors import ExperienceMonitor, RewardClipper
 from camac_dra.utils.cluster.work_time import WORK_CLOCK
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, ConfigurationError, EpisodesLostError
 from camac_dra.utils.machine import keep_freed_memory, release_freed_memory
 from camac_dra.utils.schema import Config
@@ -66,6 +67,8 @@ class EpisodeManager:
         returns: (D, N) per-agent returns of the episodes that ended in the last step.
         credit: moves the rewards of absent agents to their actions; None if rewards stay in their steps.
     """
+
+    env: Fixed[VectorMultiAgentEnvironment] = Fixed("Create a new EpisodeManager")
 
     def __init__(
         self,
