@@ -49,6 +49,7 @@ class Subject:
         self, owner: type, use: Callable[[Any], Any] = repr, arguments: Callable[[], dict[str, Any]] = dict
     ) -> None:
         self.owner = owner
+        self.concrete = owner  # replace it with a subclass if the class is abstract
         self.use = use
         self.arguments = arguments
         self.rows: list[Row] = []
@@ -56,7 +57,7 @@ class Subject:
 
     def build(self, kind: type | None = None, /, **changes: Any) -> Any:
         """Return an instance of the class, or of its subclass ``kind``."""
-        return (kind or self.owner)(**{**self.arguments(), **changes})
+        return (kind or self.concrete)(**{**self.arguments(), **changes})
 
     def row(self, member: str, run: Callable[[bool], Any], **expected: Any) -> None:
         """Add a row that the other methods cannot express."""
@@ -113,7 +114,7 @@ class Subject:
         for name in names.split():
 
             def run(custom: bool, name: str = name) -> Any:
-                kind = type("Custom", (self.owner,), {name: by} if custom else {})
+                kind = type("Custom", (self.concrete,), {name: by} if custom else {})
                 return (use or self.use)(self.build(kind))
 
             self.row(name, run, **expected)
@@ -124,6 +125,10 @@ class Subject:
 
     def results(self, names: str) -> None:
         """Declare attributes that the class writes for users to read. They are no settings."""
+        self.exempt.update(names.split())
+
+    def needs_ray(self, names: str) -> None:
+        """Declare members that only code inside Ray reads. This table does not show that they count."""
         self.exempt.update(names.split())
 
     def passed_by_library(self, methods: str) -> None:

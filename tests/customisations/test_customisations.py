@@ -20,6 +20,9 @@ from camac_dra.utils.config.validation import warn_once
 from tests.customisations.table import Reached, Row, Subject, members
 
 PACKAGES = [
+    "environment",
+    "model",
+    "training",
     "utils",
 ]
 SUBJECTS: list[Subject] = [

@@ -1,9 +1,11 @@
+import copy
+from itertools import pairwise
 from typing import Any
 
 import numpy as np
 import pytest
 
-from camac_dra.environment import Environment, RLlibEnvironment, VectorEnvironment, parallel_env
+from camac_dra.environment import Environment, RLlibEnvironment, Topology, VectorEnvironment, parallel_env
 from camac_dra.utils.errors import ActionError, ConfigurationError
 
 SMALL = {
@@ -316,3 +318,41 @@ def test_invalid_requests_leave_the_state_unchanged(requests: dict[str, Any], me
     with pytest.raises(ActionError, match=message):
         env.step_requests(requests)
     assert env.core.state.time == 0
+
+
+def observed_episode(env: Environment) -> np.ndarray:
+    steps = [env.reset(seed=0), *(env.step(dict.fromkeys(env.agent_ids, 1))[0] for _ in range(8))]
+    return np.array([list(observations.values()) for observations in steps])
+
+
+@pytest.mark.parametrize("weight", [1.0, 3.0])
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"message_delay": 1.0, "message_loss": 0.3},
+        {"observation_type": "graph", "max_neighbors": 3, "message_delay": 1.0},
+    ],
+)
+def test_assigned_topology_gives_the_episodes_of_a_configured_one(settings: dict, weight: float) -> None:
+    env = Environment({"num_agents": 5, **settings})
+    original, before = env.topology, observed_episode(env)
+    pairs = list(pairwise(env.agent_ids))
+    own = env.topology = Topology(env.agent_ids, [(a, b, weight) for a, b in pairs[1:]])
+    assert own.version > original.version
+    own.add_edge(*pairs[0], weight)
+    edges = {"edges": [{"agents": list(pair), "weight": weight} for pair in pairs]}
+    line = Environment({"num_agents": 5, "topology": "edges", "topology_options": edges, **settings})
+    expected = observed_episode(line)
+    assert np.array_equal(observed_episode(env), expected)
+    assert np.array_equal(observed_episode(copy.deepcopy(env)), expected)
+    env.topology = original
+    assert np.array_equal(observed_episode(env), before)
+
+
+def test_partial_configuration_kept_by_a_subclass_causes_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+    settings = {"num_agents": 4, "constraints": {"num_groups": 2}}
+    env = Environment(settings)
+    env.config = settings
+    env.reset()
+    assert not caplog.text
