@@ -116,10 +116,8 @@ class ExperienceBuffer:
         for name, column in rows.items():
             stored = self._columns.get(name, column).shape[1:]
             if column.shape[1:] != stored:
-                if _squeezed(column.shape[1:]) != _squeezed(stored):
-                    raise ExperienceError(
-                        f"{name} must have shape {stored} like the stored ones, got {column.shape[1:]}"
-                    )
+                if [n for n in column.shape[1:] if n != 1] != [n for n in stored if n != 1]:
+                    raise ExperienceError(f"{name} must have shape {stored}, got {column.shape[1:]}")
                 rows[name] = column.reshape(len(column), *stored)
         for name, column in rows.items():
             if name not in self._columns:
@@ -214,7 +212,3 @@ def _widened(stored: np.ndarray, dtype: np.dtype[Any]) -> np.ndarray:
     if len(kinds) > 1 and not kinds <= set("biuf"):  # NumPy would turn numbers into text
         return stored.astype(object, copy=False)
     return stored.astype(_storage_dtype(np.promote_types(stored.dtype, dtype)), copy=False)
-
-
-def _squeezed(shape: tuple[int, ...]) -> list[int]:
-    return [size for size in shape if size != 1]

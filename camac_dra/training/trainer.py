@@ -26,10 +26,10 @@ from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
 from camac_dra.training.custom.model import (
-    adopt_config,
     build_trainer_config,
     sync_config,
     upgrade_checkpoint,
+    warn_of_late_settings,
     warn_of_unused_hyperparameters,
     wrap_model,
 )
@@ -137,16 +137,20 @@ class Trainer:
 
     def _sync_assignments(self) -> None:
         """Apply or refuse what the user has assigned to the attributes of the trainer or of its model."""
-        self._check_model_unchanged()
+        if self.model is not self._model:
+            raise ModelError("trainer.model was replaced, which is not supported. Create a new Trainer")
+        if not isinstance(self.config, Config):
+            raise ConfigurationError("trainer.config must be a Config. Use trainer.config.with_value")
+        if not same_objects(self.model.parameters(), self._parameters):
+            warn_once("Layers that were replaced after the Trainer was created are not trained by it")
         if isinstance(self.model, DQNAgent) and self.model.learning_rate != self._model_rate:
             self._model_rate = self.model.learning_rate
-            self.config = adopt_config(self.config, self._config).with_value(
-                "model.learning_rate", self._model_rate
-            )
+            self.config = self.config.with_value("model.learning_rate", self._model_rate)
         check_environment(self.env)
         stepped = self.env, self.env.core
         if self.config is not self._config or not same_objects(stepped, self._stepped):
-            self._config, self._stepped = adopt_config(self.config, self._config), stepped
+            warn_of_late_settings(self.config, self._config)
+            self._config, self._stepped = self.config, stepped
             self._close()
         warn_of_unused_hyperparameters(self.model, self.config)
 
@@ -219,10 +223,7 @@ class Trainer:
         length = self.config.environment.max_episode_length
         if num_steps is not None:
             if check_integer("num_steps", num_steps, 1, ConfigurationError) > length:
-                warn_once(
-                    f"num_steps is {num_steps}, but episodes end after {length} steps. For longer ones, "
-                    "raise environment.max_episode_length"
-                )
+                warn_once(f"num_steps is {num_steps}, but episodes end after {length} steps")
             length = min(length, int(num_steps))
         self._warn_of_skipped_methods()
         self._close()
@@ -433,19 +434,6 @@ class Trainer:
 
     def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
-
-    def _check_model_unchanged(self) -> None:
-        """Raise `ModelError` if another model has been assigned, and warn if layers have been replaced."""
-        if self.model is not self._model:
-            raise ModelError(
-                "trainer.model was replaced, but this Trainer was built around the old model. Create a new "
-                "Trainer, or copy the weights with trainer.model.load_state_dict"
-            )
-        if not same_objects(self.model.parameters(), self._parameters):
-            warn_once(
-                f"Layers of the {type(self.model).__name__} were replaced after the Trainer was created, "
-                "and it does not train the new ones. Create a new Trainer"
-            )
 
     def _check_scalers_unchanged(self) -> None:
         """Raise `ModelError` if the model's observation scaler or return scaler has been replaced.

@@ -82,10 +82,8 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     # A user's model predicts one value per action, which rules out factored credit.
     scaled = builtin_type is not None and model_config.get("normalize_observations", False)
     forced = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
-    _warn_of_overruled(
-        {"model": requested, "training": merged.get("training") or {}},
-        {"model": {"type": described["type"], "recurrent_size": None}, "training": forced},
-    )
+    _warn_of_overruled("model", requested, {"type": described["type"], "recurrent_size": None})
+    _warn_of_overruled("training", merged.get("training") or {}, forced)
     merged["training"] = {**(merged.get("training") or {}), **forced}
     merged["environment"] = problem.model_dump()
     checked = build_config(merged)
@@ -162,17 +160,11 @@ def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> N
             )
 
 
-def _warn_of_overruled(requested: Mapping[str, Any], used: Mapping[str, Mapping[str, Any]]) -> None:
-    """Warn about settings, by section, that the user has changed but that a `Trainer` decides itself."""
-    defaults = Config()
-    for section, settings in used.items():
-        for name, value in settings.items():
-            given = requested[section].get(name, value)
-            if given not in (value, getattr(getattr(defaults, section), name)):
-                warn_once(
-                    f"{section}.{name}: {shown(given)} has no effect. With this model, a Trainer uses "
-                    f"{shown(value)}"
-                )
+def _warn_of_overruled(section: str, requested: Mapping[str, Any], used: Mapping[str, Any]) -> None:
+    """Warn about settings that the user has changed, but that a `Trainer` decides from the model."""
+    for name, value in used.items():
+        if (given := requested.get(name, value)) not in (value, attrgetter(f"{section}.{name}")(Config())):
+            warn_once(f"{section}.{name}: {shown(given)} has no effect. This Trainer uses {shown(value)}")
 
 
 def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
@@ -191,21 +183,11 @@ def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
             )
 
 
-def adopt_config(config: Any, previous: Config) -> Config:
-    """Return the ``config`` that a user has assigned to a trainer, and warn of changes that come too late.
-
-    Raises:
-        ConfigurationError: it is not a `Config`.
-    """
-    if not isinstance(config, Config):
-        raise ConfigurationError(
-            f"trainer.config must be a Config, got {type(config).__name__}. Assign "
-            "trainer.config.with_value(path, value), or create a new Trainer"
-        )
+def warn_of_late_settings(config: Config, previous: Config) -> None:
+    """Warn if an assigned ``config`` changes what the networks, optimiser or buffer were built from."""
     for path in _BUILT_FROM:
         if attrgetter(path)(config) != attrgetter(path)(previous):
             warn_once(f"{path} was changed after the Trainer was built from it. Create a new Trainer")
-    return config
 
 
 def _check_same_environment(
