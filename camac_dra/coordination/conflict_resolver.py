@@ -2,32 +2,43 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation import STRATEGIES, allocate
+from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism
+from camac_dra.environment.allocation.claims import ClaimMechanism
+from camac_dra.environment.allocation.interface import load_mechanism
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import AllocationError, ResourceError, check_list, check_number, check_one_of
+from camac_dra.utils.schema.resolver import Conflict, Resolver
 
-Conflict = tuple[str, str, float, float]
-"""(agent, resource, requested amount, weight of the agent)."""
+__all__ = ["Conflict", "ConflictResolver"]
+
 _CLAIM = "(agent_id, resource_id, requested, weight)"
 
 
-class ConflictResolver:
+class ConflictResolver(Resolver):
     """Divides contested resources using a mechanism from `camac_dra.environment.allocation`.
 
     A grant never exceeds its request, and the total never exceeds the capacity (within a relative tolerance
     of 1e-9). The `first_come` mechanism serves the claims in the order in which they are listed. Not
     thread-safe.
 
+    A resolver also serves as ``environment.mechanism``, in RLlib's `ConflictResolution` and in a `Protocol`.
+    A subclass's `resolve` is then called in every step, for each resource and capacity group with claims, and
+    `capacity_for` gives the environment's capacity. Equal claims must give equal grants, since a step may be
+    simulated several times. Grants above a request or a capacity are scaled down.
+
     Attributes:
-        strategy: name of the allocation mechanism.
+        strategy: the name of the allocation mechanism, or the user's function or resolver.
     """
 
     def __init__(
         self,
-        strategy: str = "weighted_random",
+        strategy: str | Callable[..., Any] = "weighted_random",
         capacity: float | Mapping[str, float] | None = None,
         *,
         seed: int | None = None,
@@ -35,22 +46,31 @@ class ConflictResolver:
         """Create a resolver.
 
         Args:
-            strategy: one of the names returned by `get_available_strategies`.
+            strategy: one of the names returned by `get_available_strategies`, or any other value of
+                ``environment.mechanism``, such as a function or another resolver.
             capacity: one capacity for all resources, or a mapping from resource name to capacity. If None,
                 each resource's capacity is the largest amount that any one agent requests. For example,
                 requests for 2 and 5 compete for a capacity of 5. With `weighted_random`, a random draw
                 then decides which agents are served.
-            seed: seed for `weighted_random`; None gives different draws in every run.
+            seed: seed for `weighted_random`; None gives different draws in every run. An environment
+                draws from its own seed instead, so that evaluations repeat.
 
         Raises:
             AllocationError: the strategy is unknown.
             ResourceError: a capacity is negative or NaN.
         """
-        self.strategy: str = check_one_of("strategy", strategy, STRATEGIES, AllocationError)
+        self.strategy = load_mechanism(strategy)
+        if not callable(self.strategy) and self.strategy not in STRATEGIES:
+            check_one_of("strategy", self.strategy, self.get_available_strategies(), AllocationError)
         self._capacity = capacity
         for amount in capacity.values() if isinstance(capacity, Mapping) else [capacity or 0.0]:
             check_number("capacity", amount, ResourceError, least=0.0, of="an amount")
         self._rng = np.random.default_rng(seed)
+
+    def __call__(self, requests: np.ndarray, capacity: np.ndarray, groups: Any, **extras: Any) -> np.ndarray:
+        """Return the grants (B, N, R), as the `Mechanism` that this resolver stands for."""
+        mechanism = ClaimMechanism(self, None) if self._has_own_code else get_mechanism(self.strategy)
+        return mechanism(requests, capacity, groups, **{"rng": self._rng, **extras})
 
     def get_available_strategies(self) -> list[str]:
         """Return the names of the allocation mechanisms that can be passed as ``strategy``."""
@@ -80,8 +100,10 @@ class ConflictResolver:
                 f"{conflicts}. Use resolve_all for several resources"
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
-        capacity = [self._capacity_of(resources[0], max(requests))]
-        granted = allocate(amounts, capacity, self.strategy, weights=np.array(weights), rng=self._rng)
+        capacity = [self.capacity_for(claims)]
+        mechanism = get_mechanism(self.strategy, (agents, resources[:1]))
+        strategy = mechanism if callable(self.strategy) else self.strategy
+        granted = allocate(amounts, capacity, strategy, weights=np.array(weights), rng=self._rng)
         return dict(zip(agents, granted[:, 0].tolist(), strict=True))
 
     def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
@@ -101,15 +123,33 @@ class ConflictResolver:
         resources = dict.fromkeys(claim[1] for claim in claims)
         return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
 
-    def _capacity_of(self, resource: str, largest: float) -> float:
-        """Return a resource's capacity.
+    def capacity_for(self, conflicts: Sequence[Conflict]) -> float:
+        """Return the capacity that these claims on one resource compete for.
 
-        If the resolver was created without a capacity, the result is ``largest``, the largest amount that any
-        one agent requests.
+        Without a ``capacity``, it is the largest amount that any one agent requests.
+
+        Raises:
+            ResourceError: ``capacity`` is a mapping with no entry for the resource.
         """
-        if not isinstance(self._capacity, Mapping):
-            return largest if self._capacity is None else float(self._capacity)
-        return float(self._capacity[check_one_of("resource", resource, self._capacity, ResourceError)])
+        if isinstance(self._capacity, Mapping):
+            return float(
+                self._capacity[check_one_of("resource", conflicts[0][1], self._capacity, ResourceError)]
+            )
+        return float(max(claim[2] for claim in conflicts) if self._capacity is None else self._capacity)
+
+    @property
+    def _has_own_code(self) -> bool:
+        return bool(overridden_methods(self, ConflictResolver, ("resolve", "resolve_all", "capacity_for")))
+
+    def _as_mechanism(self) -> str | Callable[..., Any]:
+        if overridden_methods(self, ConflictResolver, ["__call__"]):
+            return self.__call__
+        if self._capacity is not None:
+            warn_once(
+                f"{type(self).__name__}: capacity applies only if you call resolve() yourself. In an "
+                "environment, the environment's capacities are divided"
+            )
+        return self if self._has_own_code else self.strategy
 
 
 def _parse_claims(conflicts: Sequence[Conflict]) -> list[Conflict]:

@@ -12,7 +12,8 @@ from __future__ import annotations
 
 import copy
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -26,7 +27,7 @@ from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.dynamics_api import Dynamics, fit_to_data, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
-from camac_dra.environment.observations.observer import Observer, make_observer
+from camac_dra.environment.observations.observer import GraphObserver, Observer, make_observer
 from camac_dra.environment.observations.row_space import RowSpace
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
@@ -38,9 +39,11 @@ from camac_dra.environment.state import EnvironmentState, repeated
 from camac_dra.environment.step import Step, build_state
 from camac_dra.environment.topology import CurrentTopology, Topology
 from camac_dra.environment.vector_api import StepResult
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
+from camac_dra.utils.schema.resolver import as_mechanism, describe_idle_mechanism
 
 if TYPE_CHECKING:
     from camac_dra.utils.shop import Schedule
@@ -139,6 +142,7 @@ class VectorEnvironment:
         self._all_present = np.ones((num_envs, self.num_agents), bool)
         self._seed_generators(seed)
         self.state: EnvironmentState
+        self.observations: np.ndarray
         self._totals: Totals
         self._objective: Objective
         self._deferral_price: float | None = None
@@ -323,10 +327,29 @@ class VectorEnvironment:
         return rows
 
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
-        """Switch to another allocation mechanism, given by name or as a function; call between episodes."""
-        config = self.config.with_value("mechanism", mechanism)
+        """Switch to another conflict resolver, in any form of ``environment.mechanism``, between episodes."""
+        config = self.config.with_value("mechanism", as_mechanism(mechanism))
+        reason = describe_idle_mechanism(config.mechanism)
+        if reason is not None and self.agreement is not None and not config.has_auctions:
+            warn_once(f"environment.mechanism: {reason}")
         self._contention_model = ContentionModel(config, self.constraints)
         self.config = config
+
+    @contextmanager
+    def own_rows_only(self) -> Iterator[None]:
+        """Reduce ``graph`` observations to the agents' own rows (B, N, 1, F + 1) within the block.
+
+        That suits agents that hear their neighbours by message. Call it during an episode.
+        """
+        observer = self._observer
+        assert isinstance(observer, GraphObserver)
+        observer.shows_neighbours = False
+        self.observations = self.observations[:, :, :1].copy()
+        try:
+            yield
+        finally:
+            observer.shows_neighbours = True
+            self._observe()
 
     def set_deferral_price(self, price: float | None) -> None:
         """Configure the reward shaping that assumes that waiting demand will be served later at ``price``.

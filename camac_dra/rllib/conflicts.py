@@ -40,8 +40,8 @@ class ConflictResolution(RLlibCallback):
     def __init__(self, strategy: str | Callable[..., Any] | None = None) -> None:
         """Use ``strategy`` to resolve conflicts in all env runners, including evaluation runners.
 
-        ``strategy`` is one of `camac_dra.environment.allocation.STRATEGIES`, a custom function or its dotted
-        path (see `CustomMechanism`). None keeps the environment's configured mechanism.
+        ``strategy`` is one of `camac_dra.environment.allocation.STRATEGIES`, a `ConflictResolver`, a
+        function (see `CustomMechanism`), or a dotted path. None keeps the environment's configured mechanism.
 
         Raises:
             AllocationError, ConfigurationError: the strategy is unknown.

@@ -42,7 +42,13 @@ from camac_dra.rllib.modules import (
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.rllib.third_party import factory_of
 from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
-from camac_dra.utils.config.config_loader import as_yaml, build_config, check_storable, unimportable_functions
+from camac_dra.utils.config.config_loader import (
+    as_yaml,
+    build_config,
+    check_storable,
+    describe_unsaved_code,
+    unimportable_functions,
+)
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
@@ -143,11 +149,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     _warn_of_new_clipping(algorithm, first.action_space, path)
     in_script = (config.environment.factory or "").startswith(SCRIPT)
     for setting in [*unimportable_functions(config), *["environment.factory"] * in_script]:
-        remedy = (
-            f"Move the function to an importable module. Then pass --{setting} MODULE.FUNCTION to the "
-            "'evaluate' and 'deploy' commands"
-        )
-        logger.warning("%s: the function set as %s cannot be imported. %s", path, setting, remedy)
+        logger.warning("%s: %s", path, describe_unsaved_code(setting))
 
 
 def _warn_of_new_clipping(algorithm: Algorithm, actions: Any, path: StrPath) -> None:

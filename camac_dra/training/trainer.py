@@ -45,7 +45,7 @@ from camac_dra.training.evaluation.episodes import evaluate, selection_seed, val
 from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.config.config_loader import as_yaml
+from camac_dra.utils.config.config_loader import as_yaml, describe_unsaved_code, unimportable_functions
 from camac_dra.utils.config.requirements import (
     check_requirements,
     estimate_episode,
@@ -115,8 +115,7 @@ class Trainer:
         self.model = model
         if isinstance(config, Config) or "coordination" in config:
             env.coordination = self.config.coordination
-        if env.core.agreement is None:
-            env.core.agreement = make_agreement(self.config)
+        self._share_agreement()
         self.metrics_tracker = MetricsTracker()
         self.episodes = self.env_steps = self._calls = 0
         team = PolicyMapping.of(SequentialEnvironment(env, 1, 1))  # with the spaces of a subclass
@@ -135,6 +134,10 @@ class Trainer:
         self._model_rate = getattr(model, "learning_rate", None)
         self._sync_environment()
 
+    def _share_agreement(self) -> None:
+        if self.env.core.agreement is None:
+            self.env.core.agreement = make_agreement(self.config)
+
     def _sync_assignments(self) -> None:
         """Apply or refuse what the user has assigned to the attributes of the trainer or of its model."""
         if self.model is not self._model:
@@ -151,6 +154,7 @@ class Trainer:
         if self.config is not self._config or not same_objects(stepped, self._stepped):
             warn_of_late_settings(self.config, self._config)
             self._config, self._stepped = self.config, stepped
+            self._share_agreement()
             self._close()
         warn_of_unused_hyperparameters(self.model, self.config)
 
@@ -466,7 +470,7 @@ class Trainer:
         Raises:
             OutputError: the path is not writable, or the disk is full.
         """
-        self._sync_assignments()
+        self._sync_environment()
         self._close()  # start new episodes, as a trainer that loads this checkpoint will
         learner = self._learner.get_state()
         counts = {"episodes": self.episodes, "env_steps": self.env_steps, "calls": self._calls}
@@ -481,6 +485,8 @@ class Trainer:
             env_steps=self.env_steps,
         )
         write_checkpoint(path, checkpoint, replace=True)
+        for setting in unimportable_functions(self.config):
+            warn_once(f"{path}: {describe_unsaved_code(setting)}")
         if self._sequential:
             warn_once(
                 f"The checkpoint contains the settings of {type(self.env).__name__}, but not its code, so "

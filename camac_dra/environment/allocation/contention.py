@@ -12,10 +12,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.environment.allocation import get_mechanism, is_deterministic
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.custom import CustomAuction, CustomMechanism
 from camac_dra.environment.allocation.groups import SMALLEST
+from camac_dra.environment.allocation.interface import get_mechanism, is_deterministic, load_mechanism
 from camac_dra.environment.allocation.serving import in_whole_units, lottery
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -34,7 +34,7 @@ class ContentionModel:
     """Turns requests into grants, using the configured contention losses and allocation mechanism.
 
     Attributes:
-        mechanism: the name of the allocation mechanism, or a user-defined function.
+        mechanism: the name of the allocation mechanism, or a user's function or `ConflictResolver`.
         contention: how much capacity is wasted when the requests exceed it. For example, with a value of 0.5,
             requests that are 20% above a capacity waste 10% of that capacity.
         floor: the fraction of a capacity that remains usable, however large the requests are.
@@ -52,10 +52,11 @@ class ContentionModel:
         self._nominal = constraints.capacity[None]  # (1, K, R)
         self._nominal_inverse = _inverse(self._nominal)
         self.contention = config.contention
-        self.mechanism = config.mechanism
+        self.mechanism = load_mechanism(config.mechanism)
         self.is_random = not is_deterministic(self.mechanism)
         # The lottery is drawn once per step, so that counterfactual steps use the same order.
-        self._allocate = get_mechanism("first_come" if self.is_random else self.mechanism)
+        in_order = "first_come" if self.mechanism == "weighted_random" else self.mechanism
+        self._allocate = get_mechanism(in_order, (config.agent_ids, config.resource_ids))
         if isinstance(self._allocate, CustomMechanism):
             if config.has_custom_auction:
                 self._allocate = CustomAuction(self._allocate.resolve)

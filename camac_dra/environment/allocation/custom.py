@@ -31,6 +31,7 @@ class CustomMechanism:
     def __init__(self, resolve: Callable[..., Any]) -> None:
         self.resolve = resolve
         self.name = getattr(resolve, "__qualname__", type(resolve).__qualname__)
+        self._call_text = getattr(resolve, "call_text", f"{self.name}(requests, capacity, groups)")
         parameters: Collection[inspect.Parameter] = ()
         with suppress(ValueError):  # compiled functions may have no signature
             parameters = inspect.signature(resolve).parameters.values()
@@ -51,8 +52,7 @@ class CustomMechanism:
             ConfigurationError: the function raises an exception, returns invalid grants, or grants more than
                 a request or a capacity allows.
         """
-        extras = {"weights": np.ones(requests.shape[:2]), "order": None, "most": requests}
-        granted = self._call(requests, capacity, groups, extras)
+        granted = self._call(requests, capacity, groups, {})
         for label, amounts, limit in (
             ("each agent's request", granted, requests),
             ("the capacity", groups.load(granted), capacity),
@@ -70,9 +70,10 @@ class CustomMechanism:
     def _call(
         self, requests: FloatArray, capacity: FloatArray, groups: Groups, extras: dict[str, Any]
     ) -> FloatArray:
+        defaults = {"weights": np.ones(requests.shape[:2]), "order": None, "most": requests}
         accepted = {
-            key: value
-            for key, value in extras.items()
+            key: default if extras.get(key) is None else extras[key]
+            for key, default in defaults.items()
             if self._accepted_extras is None or key in self._accepted_extras
         }
         # Pass copies, because the function may modify its arguments.
@@ -81,7 +82,7 @@ class CustomMechanism:
             granted = np.asarray(self.resolve(requests.copy(), capacity.copy(), groups, **copies), np.float64)
         except Exception as error:  # user code may raise anything
             raise ConfigurationError(
-                f"{_SETTING}: {self.name}(requests, capacity, groups) raised {type(error).__name__}: {error}"
+                f"{_SETTING}: {self._call_text} raised {type(error).__name__}: {error}"
             ) from error
         if granted.shape != requests.shape:
             raise ConfigurationError(
@@ -120,4 +121,4 @@ class CustomAuction(CustomMechanism):
 
         Limits are not checked, since a function may rely on the sizes of its scenario's requests.
         """
-        self(requests, capacity, groups, weights=np.ones(requests.shape[:2]), order=None, most=requests)
+        self(requests, capacity, groups, order=None, most=requests)

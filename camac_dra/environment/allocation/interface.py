@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import ArrayLike
 
+from camac_dra.environment.allocation.claims import ClaimMechanism, Names
 from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.filling import (
     drf,
@@ -25,6 +26,7 @@ from camac_dra.environment.allocation.proportional_fairness import proportional_
 from camac_dra.environment.allocation.serving import first_come, highest_bid, priority, weighted_random, whole
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import AllocationError, check_array, check_each, check_one_of
+from camac_dra.utils.schema.resolver import Resolver, as_mechanism
 
 # Beyond these, quotients of two amounts, or of an amount and a weight, would leave the range of floats.
 LARGEST = 1e150
@@ -92,16 +94,27 @@ STRATEGIES: tuple[str, ...] = tuple(_MECHANISMS)
 """The names of all mechanisms."""
 
 
-def get_mechanism(strategy: str | Callable[..., Any]) -> Mechanism:
+def load_mechanism(strategy: str | Callable[..., Any]) -> str | Callable[..., Any]:
+    """Return `as_mechanism` of a conflict resolver in any form, after importing it if it is a dotted path."""
+    if isinstance(strategy, str) and "." in strategy:
+        strategy = import_callable(strategy, "environment.mechanism")
+    return as_mechanism(strategy)
+
+
+def get_mechanism(strategy: str | Callable[..., Any], names: Names | None = None) -> Mechanism:
     """Return the named mechanism, which does not validate its arguments.
 
-    A user-defined function, or its dotted path, is wrapped in a `CustomMechanism`.
+    A user's function or `ConflictResolver`, or the dotted path of either, is wrapped in a `CustomMechanism`.
+    ``names`` are the IDs of the agents and of the resources in that resolver's claims.
 
     Raises:
         AllocationError: the name is unknown.
     """
-    if isinstance(strategy, str) and "." in strategy:
-        strategy = import_callable(strategy, "environment.mechanism")
+    strategy = load_mechanism(strategy)
+    if isinstance(strategy, CustomMechanism):
+        return strategy
+    if isinstance(strategy, Resolver):
+        return ClaimMechanism(strategy, names)
     if callable(strategy):
         return CustomMechanism(strategy)
     return _MECHANISMS[check_one_of("strategy", strategy, STRATEGIES, AllocationError)]
@@ -113,14 +126,15 @@ def is_deterministic(strategy: str | Callable[..., Any]) -> bool:
     Raises:
         AllocationError: the mechanism's name is unknown.
     """
+    strategy = load_mechanism(strategy)
     get_mechanism(strategy)
-    return strategy != "weighted_random"
+    return (strategy.strategy if isinstance(strategy, Resolver) else strategy) != "weighted_random"
 
 
 def allocate(
     requests: ArrayLike,
     capacity: ArrayLike,
-    strategy: str,
+    strategy: str | Callable[..., Any],
     weights: ArrayLike | None = None,
     membership: ArrayLike | None = None,
     access: ArrayLike | None = None,
@@ -135,7 +149,8 @@ def allocate(
     Args:
         requests: (N, R) or (B, N, R), finite and not negative.
         capacity: (R,), (K, R) or (B, K, R), not negative; infinite where a group has no limit.
-        strategy: one of `STRATEGIES`; each ignores the arguments that it does not need.
+        strategy: one of `STRATEGIES`, each of which ignores the arguments that it does not need; or your own
+            conflict resolver.
         weights: (N,) or (B, N), positive; all 1 by default.
         membership: (K, N), 0 or 1; by default, a single group. An agent in no group is unconstrained.
         access: (N, R), 0 or 1: without access an agent is granted nothing; by default, all have access.

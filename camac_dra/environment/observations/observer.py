@@ -321,6 +321,7 @@ class GraphObserver:
         self._topology = topology
         self._version = topology.version
         self._degree = int(topology.degrees.max())
+        self.shows_neighbours = True
         self.shape: tuple[int, ...] = (1 + mailbox.index.shape[1], own.size + 1)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
@@ -329,13 +330,15 @@ class GraphObserver:
         self._mailbox.begin()
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
-        """Return observations (B, N, 1 + M, F + 1) float32."""
+        """Return observations (B, N, 1 + M, F + 1) float32; M is 0 unless ``shows_neighbours`` is set."""
         if self._topology.version != self._version:
             self._version = self._topology.version
             self._mailbox.connect()
             self._warn_about_missing_rows()
         num_envs, agents = state.weights.shape
         rows = self._own.rows(state)  # (B, N, F)
+        if not self.shows_neighbours:
+            return np.pad(rows[:, :, None], [(0, 0), (0, 0), (0, 0), (0, 1)], constant_values=1.0)
         out = np.zeros((num_envs, agents, *self.shape), np.float32)
         out[:, :, 0, :-1] = rows
         out[:, :, 1:, :-1] = self._mailbox.exchange(rows, rng)

@@ -35,6 +35,7 @@ from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
 from camac_dra.utils.schema.python_values import stored_parts
+from camac_dra.utils.schema.resolver import storable_form
 from camac_dra.utils.schema.scenarios import dynamics_section
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
@@ -50,6 +51,14 @@ Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 class ConfigLoader:
     """Loads, validates and merges configurations as plain dicts."""
+
+    def __init_subclass__(cls) -> None:
+        """Warn of overrides that the inherited `load_config` would seem to call."""
+        for name in ("validate_config", "merge_configs", "get_default_config"):
+            if name in vars(cls) and cls.load_config is ConfigLoader.load_config:
+                warn_once(
+                    f"load_config does not call {cls.__name__}.{name}. Call it yourself, or override both"
+                )
 
     @staticmethod
     def load_config(path: str | os.PathLike[str]) -> dict[str, Any]:
@@ -355,6 +364,15 @@ def unimportable_functions(config: Config) -> list[str]:
     return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
 
 
+def describe_unsaved_code(setting: str) -> str:
+    """Return the warning that a saved configuration lacks the code in ``setting``, and what to do."""
+    return (
+        f"the function set as {setting} cannot be imported. Move the function to an importable module. A "
+        "ConflictResolver with arguments must be a variable there. Then pass "
+        f"--{setting} MODULE.FUNCTION to the 'evaluate' and 'deploy' commands"
+    )
+
+
 def with_placeholders(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of saved settings in which unimportable functions are replaced by placeholders.
 
@@ -420,6 +438,7 @@ def import_path(function: Callable[..., Any]) -> str:
     """Return the dotted path of a function, or ``unimportable:NAME`` if it cannot be imported."""
     if isinstance(function, _Placeholder):
         return function.saved
+    function = storable_form(function)
     module = getattr(function, "__module__", None) or "?"
     name = getattr(function, "__qualname__", type(function).__qualname__)
     if module != "__main__" and is_at_path(function, f"{module}.{name}"):

@@ -39,6 +39,7 @@ from camac_dra.utils.schema.model import (
     required_settings,
 )
 from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
+from camac_dra.utils.schema.resolver import describe_idle_mechanism
 from camac_dra.utils.schema.training import TrainingConfig
 
 
@@ -191,7 +192,16 @@ class Config(Section):
                 self._set(path, self.default_at(path))
         if built_in:
             self._apply_protocol_defaults()
+            ignored |= self._idle_mechanism()
         return {path: reason for path, reason in ignored.items() if path not in derived}
+
+    def _idle_mechanism(self) -> dict[str, str]:
+        """Return the reason, by path, if a protocol leaves the mechanism idle. Fallbacks may still use it."""
+        reason = describe_idle_mechanism(self.environment.mechanism)
+        if reason is None or self.agreement is None or self.environment.has_auctions:
+            return {}
+        is_alias = self.coordination.conflict_resolver is not None
+        return {"coordination.conflict_resolver" if is_alias else "environment.mechanism": reason}
 
     def _settle_optimizer(self) -> dict[str, str]:
         """Reset an optimiser that only this project's trainer has if RLlib trains, and return the reason."""

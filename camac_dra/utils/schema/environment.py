@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Literal, get_args
 
+from pydantic import BeforeValidator
 from pydantic.json_schema import SkipJsonSchema
 
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -27,6 +28,7 @@ from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.constraints import ConstraintsConfig, GroupConfig
 from camac_dra.utils.schema.foreign import ForeignProblem
 from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
+from camac_dra.utils.schema.resolver import as_mechanism
 from camac_dra.utils.schema.scenarios import KINDS, built_in_base
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.schema.traces import DynamicsConfig
@@ -45,7 +47,7 @@ KnownMechanism = Literal[
     "highest_bid",
     "weighted_random",
 ]
-Mechanism = KnownMechanism | CodePath | Function
+Mechanism = Annotated[KnownMechanism | CodePath | Function, BeforeValidator(as_mechanism)]
 Credit = Literal["individual", "team", "marginal"]
 _TINY_STEP = 1e-9  # seconds; so short that any duration lasts at least one step
 DEFAULT_CAPACITY = 1000.0  # of a resource without a limit
@@ -161,7 +163,7 @@ class EnvironmentConfig(ForeignProblem):
     mechanism: Mechanism = setting(
         "proportional",
         "Choose the mechanism that turns conflicting requests into grants. Give the name of a built-in "
-        "one, or a custom function as a dotted path or a callable.",
+        "one, or your own function or ConflictResolver, or the dotted path of either.",
     )
     custom_auction: bool = setting(
         False,
@@ -480,7 +482,7 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def has_custom_mechanism(self) -> bool:
-        """Whether ``mechanism`` is a user's function."""
+        """Whether ``mechanism`` is a user's function or `ConflictResolver`."""
         return self.mechanism not in get_args(KnownMechanism)
 
     @property

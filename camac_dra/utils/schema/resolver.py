@@ -1,0 +1,101 @@
+"""The forms of a conflict resolver, and their conversion to a value of ``environment.mechanism``."""
+
+from __future__ import annotations
+
+import pickle
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import cached_property
+from typing import Any
+
+import numpy as np
+
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.base import shown
+
+Conflict = tuple[str, str, float, float]
+"""(agent, resource, requested amount, weight of the agent)."""
+
+# These also change requests that fit the capacity, or change nothing by default.
+_MECHANISMS_WITH_AGREEMENT = ("proportional", "whole", "highest_bid")
+_SUPPLIED_BY_ENVIRONMENT = ("_capacity", "_rng")
+
+
+class Resolver(ABC):
+    """The base of `ConflictResolver`, for the layers below the coordination package."""
+
+    strategy: Any = "weighted_random"
+    _capacity: float | Mapping[str, float] | None = None
+    _rng: np.random.Generator | None = None
+
+    @abstractmethod
+    def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
+        """Return the granted amounts, by resource and then by agent."""
+
+    @abstractmethod
+    def _as_mechanism(self) -> str | Callable[..., Any]:
+        """Return the strategy if that alone decides, and otherwise this object."""
+
+    @contextmanager
+    def _dividing(self, capacity: Mapping[str, float], rng: np.random.Generator | None) -> Iterator[None]:
+        """Divide an environment's ``capacity`` within the block, and draw from ``rng`` if there is one."""
+        before = self._capacity, self._rng
+        self._capacity, self._rng = capacity, rng or self._rng
+        try:
+            yield
+        finally:
+            self._capacity, self._rng = before
+
+    @cached_property
+    def _equals_its_class(self) -> bool:
+        """Whether its class, called without arguments, gives this resolver as it was when first used."""
+        try:
+            return _pickled_options(type(self)()) == _pickled_options(self)
+        except Exception:  # noqa: BLE001 - a user's constructor or attribute may raise anything
+            return False
+
+
+def _pickled_options(resolver: Resolver) -> list[tuple[str, bytes]]:
+    options = sorted(vars(resolver).keys() - _SUPPLIED_BY_ENVIRONMENT)
+    return [(name, pickle.dumps(vars(resolver)[name])) for name in options]
+
+
+def as_mechanism(resolver: Any) -> Any:
+    """Return a conflict resolver as a name, a dotted path, a function, or a `Resolver` with its own code.
+
+    Every setting and argument that takes a resolver converts it with this function.
+
+    Raises:
+        ConfigurationError: ``resolver`` is a class that cannot be built without arguments.
+    """
+    if isinstance(resolver, type) and issubclass(resolver, Resolver):
+        try:
+            resolver = resolver()
+        except TypeError as error:
+            raise ConfigurationError(
+                f"the resolver {resolver.__name__} cannot be built without arguments ({error}). Give them "
+                "defaults, or pass an instance"
+            ) from error
+    if not isinstance(resolver, Resolver):
+        return resolver
+    mechanism = resolver._as_mechanism()
+    if mechanism is resolver:
+        _ = resolver._equals_its_class  # before its calls change its attributes
+    return mechanism
+
+
+def storable_form(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Return the class of a `Resolver` that its class can rebuild, and anything else unchanged."""
+    return type(function) if isinstance(function, Resolver) and function._equals_its_class else function
+
+
+def describe_idle_mechanism(mechanism: Any) -> str | None:
+    """Return a warning if the agents' agreement leaves ``mechanism`` no conflict to resolve."""
+    if mechanism in _MECHANISMS_WITH_AGREEMENT:
+        return None
+    name = getattr(mechanism, "__qualname__", None) or shown(mechanism)
+    return (
+        f"{name} does not decide who gives way, because the protocol has already made the requests fit. Set "
+        "coordination.objective instead, or use no protocol"
+    )
