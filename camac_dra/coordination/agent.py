@@ -1,4 +1,4 @@
-"""An in-process agent: a policy, a state, and a mailbox on a message bus."""
+"""An agent: a policy, a state, and a mailbox on a message bus."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ import contextlib
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any
 from weakref import WeakValueDictionary
 
 import numpy as np
-from gymnasium import spaces
 
-from camac_dra.coordination.message_bus import MessageBus, default_bus
+from camac_dra.coordination.agent_policy import make_policy
+from camac_dra.coordination.deployed_environment import DeployedEnvironment
+from camac_dra.coordination.message_bus import Envelope, MessageBus, default_bus, warn_of_bypassed_override
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.models.acting import JointPolicy, Policy
-from camac_dra.models.base import BaseModel
-from camac_dra.models.factory import as_policy, check_input_size
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import Fixed, accepts, overridden_methods
 from camac_dra.utils.errors import (
     AgentError,
     BusClosedError,
@@ -37,6 +38,7 @@ STATE = "state"
 TIME = "time"
 
 _CACHE_SECONDS = 1.0  # how long the neighbours' states are cached
+_NEW_AGENT = "Close this agent, and create another"
 _log = logging.getLogger(__name__)
 
 
@@ -55,16 +57,23 @@ class Agent:
     ``coordination.sync_interval`` steps. Neighbours read the published state directly, so no messages need
     to be sent. An agent that leaves the bus and later rejoins sees its neighbours' latest states immediately.
 
+    To run a subclass in Ray actors, pass it to `camac_dra.deployment.deploy_agent` or ``deploy --agent``.
+
     Attributes:
         agent_id, id: the agent's ID, one of ``env.agent_ids``.
         env: the environment that the agent acts in.
-        model: the model passed to the constructor.
+        model: the model that `act` uses; assign another at any time.
         bus: the bus that carries the agent's messages.
         state: the array most recently passed to `act` or `update_state`. It is a float32 array with the
             shape of an observation.
         messages: a deque of the received messages other than state updates, as (sender, message) pairs,
             oldest first. When the deque is full, the oldest messages are dropped.
     """
+
+    agent_id = Fixed[str](_NEW_AGENT)
+    id = Fixed[str](_NEW_AGENT)
+    env = Fixed[Environment](_NEW_AGENT)
+    bus = Fixed[MessageBus](_NEW_AGENT)
 
     def __init__(
         self,
@@ -83,8 +92,9 @@ class Agent:
             env: the environment to act in.
             model: a `BaseModel`, another torch module that maps (rows, *shape) to action scores, or any
                 object with an ``act(observation)`` method. If a model does not output action scores (an
-                `AttentionNetwork`, for example), an untrained action head is added.
-            bus: the bus to use; None selects this process's default bus.
+                `AttentionNetwork`, for example), an untrained action head is added. A subclass with its own
+                `act` may pass None.
+            bus: the bus to use; None selects the deployment's bus, or else this process's default bus.
             keep_messages: maximum length of `messages`.
             seed: seed for the weights of an added action head; None gives different weights in every run.
 
@@ -96,8 +106,6 @@ class Agent:
         check_instance("env", env, Environment, AgentError)
         check_integer("keep_messages", keep_messages, 0, AgentError)
         check_integer("seed", seed, 0, AgentError, optional="for a random seed")
-        if bus is not None:
-            check_instance("bus", bus, MessageBus, AgentError)
         check_one_of("agent_id", agent_id, env.agent_ids, AgentError)
         if agent_id in env.agents:
             raise AgentError(
@@ -106,15 +114,18 @@ class Agent:
         self.agent_id = self.id = agent_id
         self.env = env
         self.model = model
-        if isinstance(model, BaseModel):
-            check_input_size(model, env.observation_space.shape)
-        self._policy = _make_policy(model, env.action_space, seed)
-        self.bus = default_bus() if bus is None else bus
+        self._seed = seed
+        self._wrapped: tuple[Any, Policy] | None = None  # the model that was last used, and its policy
+        if model is not None or not overridden_methods(self, Agent, ["act"]):
+            self._wrapped = model, make_policy(model, env, seed)
+        self.bus = _choose_bus(bus, env, agent_id)
         self._shape = env.observation_space.shape
         self.state: np.ndarray = np.zeros(self._shape, np.float32)
-        self._sync = StateSync(agent_id, self.bus, env.coordination.sync_interval, topic=TOPIC)
+        self._sync = StateSync(agent_id, self.bus, topic=TOPIC)
         self._steps = 0  # number of state updates so far
         self._episode = 0  # `Environment.episodes_begun` at the last decision
+        self._decided_at: tuple[int, int] | None = None  # the episode and its step, at the last decision
+        self._sender: str | None = None  # of the message that `poll` is delivering
         # These are Unix times, so that they can be compared across machines.
         self._shared = 0.0, self.state  # (time, state) of the last publication
         self._read_at = 0.0  # when the neighbours' published states were last read
@@ -139,10 +150,12 @@ class Agent:
         """The latest known state of each neighbour, and of any other agent that sent a state update.
 
         Accessing this property reads the states that the neighbours have published. The result is cached
-        for one second, or until this agent next publishes its own state.
+        for one second, or until this agent next publishes its own state. A deployed agent sees the states
+        that were published before the current decision.
         """
         now = time.time()
-        if self._read_at <= max(self._shared[0], now - _CACHE_SECONDS):
+        is_stale = self._read_at <= max(self._shared[0], now - _CACHE_SECONDS)
+        if is_stale or isinstance(self.env, DeployedEnvironment):  # whose bus has a cache of its own
             self._read_at = now
             with contextlib.suppress(BusClosedError):
                 self.read_states(self.neighbors)
@@ -169,18 +182,49 @@ class Agent:
             observation: (*shape), matching the environment's observation space.
 
         Raises:
-            AgentError: the observation has the wrong shape or is not finite.
+            AgentError: the observation has the wrong shape or is not finite, or the agent has no model.
         """
         self.update_state(observation)
         self._counts["decisions"] += 1
-        policy = self._policy
+        policy = self._current_policy()
         if not isinstance(policy, JointPolicy):
             return policy.act(self.state)
         name = self.agent_id if policy.team and self.agent_id in policy.team.agent_ids else None
         if self._episode != self.env.episodes_begun:
             self._episode = self.env.episodes_begun
             policy.reset(name)
+        if policy.actors[0].memory_size and not isinstance(self.env, DeployedEnvironment):
+            self._warn_if_env_stands_still()
         return policy.act(self.state, name)
+
+    def _current_policy(self) -> Policy:
+        if self.model is None:
+            raise AgentError(
+                f"{type(self).__name__} has no model, so Agent.act cannot choose an action. Return one from "
+                "your own act, or give the agent a model (with deploy: --checkpoint)"
+            )
+        if self._wrapped is None or self._wrapped[0] is not self.model:
+            self._wrapped = self.model, make_policy(self.model, self.env, self._seed)
+        return self._wrapped[1]
+
+    def _warn_if_env_stands_still(self) -> None:
+        now = self.env.episodes_begun, self.env.core.state.time if self.env.running else 0
+        if now == self._decided_at:
+            warn_once(
+                "An agent with a recurrent policy acted twice without a step of its env. If that env is a "
+                "copy, as in a Ray actor, the agent keeps its hidden state across episodes. Use "
+                "camac_dra.deployment.deploy_agent, or call agent.env.reset() at the start of each episode"
+            )
+        self._decided_at = now
+
+    def _decide_deployed(self, observation: np.ndarray) -> Any:
+        """Return the result of `act`, and update the state and the counters if an override did not."""
+        steps, decisions = self._steps, self._counts["decisions"]
+        action = self.act(observation)
+        if self._steps == steps:
+            self.update_state(observation)
+        self._counts["decisions"] = decisions + 1
+        return action
 
     def update_state(self, new_state: np.ndarray) -> None:
         """Replace the agent's state with a copy of ``new_state``, which has the shape of an observation.
@@ -194,7 +238,7 @@ class Agent:
         state = check_array(name, new_state, AgentError, self._shape).astype(np.float32)
         check_each(name, state, np.isfinite(state), "finite", AgentError)
         self.state = state
-        if self._steps % self._sync.sync_interval == 0:
+        if self._steps % self.env.coordination.sync_interval == 0:
             with contextlib.suppress(BusClosedError):  # the agent can act without a bus
                 self.share_state()
         self._steps += 1
@@ -259,14 +303,15 @@ class Agent:
         """Handle one incoming message.
 
         A state update, which has the form ``{"type": "state_update", "data": state}``, is stored in
-        `neighbor_states`. If no ``sender_id`` is given, the update is validated but not stored. Every other
-        kind of message is appended to `messages`.
+        `neighbor_states`. If the sender is unknown, the update is validated but not stored. Every other
+        kind of message is appended to `messages`. An override may omit ``sender_id``.
 
         Raises:
             AgentError: the message is not a dict, or the data of a state update are not finite numbers.
         """
         if not isinstance(message, dict):
             raise AgentError(f"{self.agent_id}: message must be a dict, got {type(message).__name__}")
+        sender_id = self._sender if sender_id is None else sender_id
         if message.get("type") == STATE_UPDATE:
             self._store_state(sender_id, message)
         else:
@@ -276,7 +321,8 @@ class Agent:
     def poll(self, timeout: float = 0.0, max_messages: int | None = None) -> int:
         """Pass each of this agent's pending messages to `receive_message`, and return the message count.
 
-        If `receive_message` raises, that message becomes a dead letter and the others are still handled.
+        If `receive_message` raises, that message becomes a dead letter and the others are still handled. The
+        first such error is logged with its traceback.
 
         Args:
             timeout: seconds to wait for the first message.
@@ -284,13 +330,32 @@ class Agent:
                 ``max_queue_size``.
         """
         envelopes = self.bus.receive_envelopes(self.agent_id, max_messages, timeout)
-        for envelope in envelopes:
-            try:
-                self.receive_message(envelope.message, envelope.sender)
-            except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
-                self._counts["rejected"] += 1
-                self.bus.reject(envelope, f"{type(error).__name__}: {error}")
+        if envelopes:
+            receive = self._receiver()
+            for envelope in envelopes:
+                self._deliver(envelope, receive)
         return len(envelopes)
+
+    def _receiver(self) -> Callable[[dict[str, Any], str], None]:
+        """Return `receive_message` as a function of a message and its sender, whatever its signature."""
+        receive: Any = self.receive_message
+        if accepts(receive, {}, ""):
+            return receive
+        if accepts(receive, {}, sender_id=""):
+            return lambda message, sender: receive(message, sender_id=sender)
+        return lambda message, sender: receive(message)
+
+    def _deliver(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], None]) -> None:
+        self._sender = envelope.sender
+        try:
+            receive(envelope.message, envelope.sender)
+        except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
+            if not (self._counts["rejected"] or isinstance(self.env, DeployedEnvironment)):
+                _log.warning("%s: receive_message raised, so the message is dead", self.id, exc_info=True)
+            self._counts["rejected"] += 1
+            self.bus.reject(envelope, f"{type(error).__name__}: {error}")
+        finally:
+            self._sender = None
 
     def get_status(self) -> dict[str, Any]:
         """Return the agent's ID and activity counters.
@@ -338,13 +403,13 @@ class Agent:
             self._received_at[sender_id] = time.time()
 
 
-def _make_policy(model: Any, space: spaces.Space[Any], seed: int | None) -> Policy:
-    """Wrap ``model`` in a policy that acts on one observation at a time."""
-    if isinstance(space, spaces.Discrete):
-        return as_policy(model, int(space.n), seed=seed)
-    if isinstance(model, Policy):
-        return model
-    raise AgentError(
-        f"model: {type(model).__name__} has no act(observation) method. The model needs this method "
-        f"because the action space is {space}, not Discrete"
-    )
+def _choose_bus(bus: MessageBus | None, env: Environment, agent_id: str) -> MessageBus:
+    if isinstance(env, DeployedEnvironment):
+        if bus not in (None, env.bus_of(agent_id)):
+            raise AgentError("bus: a deployed agent must use the deployment's bus. Omit this argument")
+        return env.bus_of(agent_id)
+    if bus is None:
+        return default_bus()
+    check_instance("bus", bus, MessageBus, AgentError)
+    warn_of_bypassed_override(bus, "receive", "receive_envelopes")
+    return bus

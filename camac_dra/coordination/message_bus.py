@@ -11,6 +11,7 @@ A message travels as follows:
 
 from __future__ import annotations
 
+import logging
 import pickle
 import time
 import uuid
@@ -32,6 +33,8 @@ from camac_dra.coordination.bus.opening import (
 )
 from camac_dra.coordination.bus.outbox import DeadLetter, encode
 from camac_dra.coordination.bus.shard import shard_of
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import overridden_methods
 from camac_dra.utils.errors import (
     BusArgumentError,
     DuplicateAgentError,
@@ -47,6 +50,7 @@ from camac_dra.utils.file_handler import StrPath
 __all__ = ["DeadLetter", "Envelope", "MessageBus", "default_bus"]
 
 RETRY_SECONDS = 0.05
+_log = logging.getLogger(__name__)
 
 
 class MessageBus(OpenBus):
@@ -112,6 +116,8 @@ class MessageBus(OpenBus):
             JournalError: the journal cannot be written, or its folder contains an invalid journal file.
         """
         settings = BusSettings(timeout, backend, max_queue_size, num_shards)
+        if backend == "local" and num_shards not in (None, 1):
+            _log.warning("num_shards: %d has no effect with backend 'local', which has one shard", num_shards)
         super().__init__(uuid.uuid4().hex, settings, settings.start(), journal)
 
     # -- agents ----
@@ -263,6 +269,7 @@ class MessageBus(OpenBus):
             JournalError: the journal cannot be written.
         """
         seconds = self._resolve_timeout(timeout)
+        warn_of_bypassed_override(self, "send", "send_many")
         _check_name("sender_id", sender_id)
         rows = check_rows("items:", items, ("recipient", "message"), BusArgumentError)
         for recipient, _ in groupby(rows, itemgetter(0)):
@@ -283,6 +290,7 @@ class MessageBus(OpenBus):
             MessageError: the message is invalid (see `send`).
             JournalError: the journal cannot be written.
         """
+        warn_of_bypassed_override(self, "send", "broadcast")
         _check_name("sender_id", sender_id)
         payload = self._encode(message)
         outbox = self._client.outbox
@@ -558,6 +566,12 @@ def default_bus() -> MessageBus:
         if not isinstance(bus, MessageBus) or bus._client.closed:
             bus = OPEN_BUSES["default"] = MessageBus(backend="local")
         return bus
+
+
+def warn_of_bypassed_override(bus: MessageBus, override: str, used: str) -> None:
+    """Warn if the bus's method ``override`` is the user's, but the method ``used`` in its place is not."""
+    if overridden_methods(bus, MessageBus, (override, used)) == [override]:
+        warn_once(f"{type(bus).__name__}.{override} is not called by {used}, which is in use. Override both")
 
 
 def _check_name(name: str, value: Any) -> str:

@@ -7,8 +7,9 @@ then allocates the resources.
 from __future__ import annotations
 
 import logging
+import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import chain, islice
 from typing import Any, Literal, get_args
 
@@ -20,10 +21,13 @@ from camac_dra.coordination.conflict_resolver import Conflict, ConflictResolver
 from camac_dra.coordination.scheduler import Scheduler
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import AgreementContext
+from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.request_reader import RequestReader
-from camac_dra.utils.config.validation import validated
-from camac_dra.utils.errors import ProtocolError, check_instance, check_list, check_one_of
+from camac_dra.utils.config.validation import validated, warn_once
+from camac_dra.utils.customisation import accepts, overridden_methods
+from camac_dra.utils.errors import AllocationError, ProtocolError, check_instance, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
+from camac_dra.utils.schema.resolver import describe_idle_mechanism
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)
@@ -32,6 +36,13 @@ _MAX_LOGGED_FAULTS = 5  # agents named in one warning
 _POLL_FRACTION = 0.5  # fraction of the timeout for reading messages; the rest wait for the next step
 
 _log = logging.getLogger(__name__)
+
+
+class _Default(str):
+    """The default of an argument, which can be told from the same text in a call."""
+
+
+_PROPORTIONAL: Any = _Default("proportional")
 
 
 class Protocol:
@@ -49,7 +60,6 @@ class Protocol:
 
     Attributes:
         strategy: the name of the agreement protocol.
-        resolver: the resolver used by `resolve_conflicts`.
         scheduler: determines the order in which the agents act.
     """
 
@@ -57,9 +67,9 @@ class Protocol:
         self,
         strategy: Strategy = "distributed_consensus",
         *,
-        objective: Literal["proportional", "weighted", "max_weight"] = "proportional",
+        objective: Literal["proportional", "weighted", "max_weight"] = _PROPORTIONAL,
         timeout: float = 5.0,
-        resolver: ConflictResolver | None = None,
+        resolver: str | Callable[..., Any] | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
         """Create a protocol.
@@ -68,11 +78,12 @@ class Protocol:
             strategy: `centralized`, `distributed_consensus` or `gossip`.
             objective: how to reduce requests that exceed the capacity. `proportional` scales them all
                 equally, `weighted` cuts low-weight agents more, and `max_weight` favours agents with a high
-                product of weight and queue length.
+                product of weight and queue length. If it is omitted, the environment's objective applies.
             timeout: seconds allowed for all agents to choose their actions in one step. The agents are asked
                 one at a time. Those that have not been asked when the time runs out request their fair share.
                 A model that is already running is not interrupted.
-            resolver: the resolver for `resolve_conflicts`; None uses `weighted_random`.
+            resolver: a `ConflictResolver`, or any strategy of one. It decides who gives way, in place of the
+                objective. With None, `resolve_conflicts` uses `weighted_random`.
             scheduler: the order in which agents act; None uses `simultaneous`.
 
         Raises:
@@ -85,16 +96,34 @@ class Protocol:
                 "the environment's step() method directly"
             )
         self.strategy: Strategy = check_one_of("strategy", strategy, STRATEGIES, ProtocolError)
-        settings = {"protocol": strategy, "objective": objective, "message_timeout": timeout}
+        settings = {"protocol": strategy, "objective": str(objective), "message_timeout": timeout}
         self._settings: CoordinationConfig = validated({"coordination": settings}).coordination
-        self.resolver = check_instance(
-            "resolver", resolver or ConflictResolver(), ConflictResolver, ProtocolError
-        )
+        self._has_objective = objective is not _PROPORTIONAL
+        self.resolver = resolver
         self.scheduler = check_instance("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
         self._team: list[Agent] = []
         self._indices: dict[str, int] = {}  # each agent's index in the environment, ascending
         self._agreement: ProtocolAgreement
-        self._topology_version = 0  # topology version that the agreement was built for
+        self._prepared_for: tuple[Any, ...] = ()  # the agents, strategy and topology of that agreement
+
+    @property
+    def resolver(self) -> ConflictResolver:
+        """The resolver of `resolve_conflicts`. If you supplied it, it also decides in `coordinate`."""
+        return self._resolver
+
+    @resolver.setter
+    def resolver(self, resolver: Any) -> None:
+        if isinstance(resolver, type) or not (resolver is None or hasattr(resolver, "resolve")):
+            try:
+                resolver = ConflictResolver(resolver)
+            except AllocationError as error:
+                raise ProtocolError(f"resolver must be a ConflictResolver or its strategy: {error}") from None
+        self._has_resolver = isinstance(resolver, ConflictResolver)
+        if resolver is not None and not self._has_resolver:
+            warn_once(
+                f"coordinate() ignores {type(resolver).__name__}. Make it a subclass of ConflictResolver"
+            )
+        self._resolver: ConflictResolver = ConflictResolver() if resolver is None else resolver
 
     def initiate(self, agents: Sequence[Agent] | None = None) -> bool:
         """Prepare to coordinate a group of agents. `coordinate` calls this automatically.
@@ -111,8 +140,11 @@ class Protocol:
             ConfigurationError: the strategy is `distributed_consensus` and the topology is not connected.
         """
         team = self._team if agents is None else _check_agents(agents)
-        if not team:
-            return False
+        if team:
+            self._prepare(team)
+        return bool(team)
+
+    def _prepare(self, team: list[Agent]) -> None:
         env = _shared_environment(team)
         core = env.core
         if core.config.action_type == "bids":
@@ -125,10 +157,46 @@ class Protocol:
         names = {agent.id for agent in team}
         self._indices = {name: index for index, name in enumerate(core.agent_ids) if name in names}
         indices = list(self._indices.values())
-        self._agreement = agreement_among(indices, self._settings, core.constraints, core.topology)
+        settings = self._current_settings(env)
+        self._agreement = agreement_among(indices, settings, core.constraints, core.topology)
         self._team = team
-        self._topology_version = core.topology.version
-        return True
+        self._prepared_for = self._setup(team)
+        self._warn_of_idle_choices(env)
+
+    def _current_settings(self, env: Environment) -> CoordinationConfig:
+        settings = self._settings
+        if not self._has_objective:
+            settings = settings.with_value(
+                "objective", env.core.config.agreement or env.coordination.objective
+            )
+        if self.strategy in STRATEGIES:
+            return settings.with_value("protocol", self.strategy)
+        warn_once(f"strategy: {self.strategy!r} is unknown, so coordinate() uses {settings.protocol!r}")
+        return settings
+
+    def _setup(self, team: list[Agent]) -> tuple[Any, ...]:
+        topology = team[0].env.topology
+        return team, self.strategy, topology, topology.version
+
+    def _warn_of_idle_choices(self, env: Environment) -> None:
+        config = env.core.config
+        if not config.has_auctions and (reason := describe_idle_mechanism(config.mechanism)):
+            warn_once(f"environment.mechanism: {reason}. A Protocol takes it as its argument 'resolver'")
+        if self._has_resolver and self._has_objective:
+            warn_once("objective: has no effect in a Protocol with a resolver, which decides who gives way")
+        if not self._has_resolver and overridden_methods(self, Protocol, ["resolve_conflicts"]):
+            warn_once(
+                f"coordinate() calls {type(self).__name__}.resolve_conflicts only if the protocol has a "
+                "resolver. Pass one, such as resolver='proportional'"
+            )
+
+    def _initiate_for(self, agents: list[Agent]) -> None:
+        """Prepare for these agents, and call an override of `initiate`, which may take no arguments."""
+        self._prepare(agents)
+        if overridden_methods(self, Protocol, ["initiate"]):
+            is_ready = self.initiate(agents) if accepts(self.initiate, agents) else self.initiate()
+            if is_ready is False:
+                warn_once(f"{type(self).__name__}.initiate returned False, which does not stop coordinate()")
 
     def coordinate(self, agents: Sequence[Agent]) -> dict[str, Any]:
         """Run one coordinated step in the agents' environment, starting a new episode if necessary.
@@ -159,8 +227,8 @@ class Protocol:
             return {**{name: {} for name in empty}, **costs, "faults": {}}
         start = time.monotonic()
         seconds = self._settings.message_timeout
-        if agents != self._team or agents[0].env.topology.version != self._topology_version:
-            self.initiate(agents)
+        if self._setup(agents) != self._prepared_for:
+            self._initiate_for(agents)
         env = self._team[0].env
         self._poll_messages(start + _POLL_FRACTION * seconds)
         intended, faults, late = self._decide(env, start + seconds)
@@ -186,7 +254,7 @@ class Protocol:
         return self.resolver.resolve(conflicts)
 
     def synchronize(self) -> bool:
-        """Share every coordinated agent's current state with all the others.
+        """Share every coordinated agent's current state with all the others. `coordinate` does not call it.
 
         Returns:
             False if any of the agents has been closed and so could not share its state. Otherwise True, even
@@ -230,7 +298,7 @@ class Protocol:
         intended = np.zeros(max_request.shape)
         faults = dict[str, str]()
         late = 0
-        for name in chain.from_iterable(self.scheduler.schedule(list(by_id))):
+        for name in chain.from_iterable(self._turns(list(by_id), core.state.weights[0])):
             index = np.array([self._indices[name]])
             agent_menu = None if menu is None else menu[0][index]
             try:
@@ -252,22 +320,56 @@ class Protocol:
             _log.warning("%d agents failed to act and fall back to their fair share: %s", len(faults), shown)
         return intended, faults, late
 
+    def _turns(self, names: list[str], weights: np.ndarray) -> list[tuple[str, ...]]:
+        """Return the scheduler's turns, with the agents' ``weights`` (N,) as priorities if it needs any."""
+        schedule = self.scheduler.schedule
+        if self.scheduler.order == "priority" and accepts(schedule, names, priorities={}):
+            return schedule(names, priorities={name: float(weights[self._indices[name]]) for name in names})
+        return schedule(names)
+
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
-        """Reduce the agents' requests so that they fit the capacity, using the agreement protocol.
+        """Reduce the agents' requests so that they fit the capacity, by the resolver or the objective.
 
         ``intended`` holds the original requests. Both it and the result have shape (N, R).
         """
         core = env.core
         state = env.core.state
+        if self._has_resolver:
+            return self._resolve(env, intended)
         context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)
         return self._agreement(intended[None], context)[0]
 
+    def _resolve(self, env: Environment, intended: np.ndarray) -> np.ndarray:
+        is_overridden = overridden_methods(self, Protocol, ["resolve_conflicts"])
+        resolver = _ThroughProtocol(self) if is_overridden else self.resolver
+        mechanism = get_mechanism(resolver, (env.agent_ids, env.resource_ids))
+        state = env.core.state
+        groups = env.core.constraints.groups
+        extras = {"weights": state.weights, "order": state.offer.order, "most": state.offer.most}
+        return mechanism(intended[None], state.capacity, groups, rng=self.resolver._rng, **extras)[0]
+
+
+class _ThroughProtocol(ConflictResolver):
+    """Passes an environment's claims to a protocol's `Protocol.resolve_conflicts`."""
+
+    def __init__(self, protocol: Protocol) -> None:
+        super().__init__("first_come")  # lists the claims in the order of their arrival
+        self._protocol = protocol
+
+    def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
+        with self._protocol.resolver._dividing({conflicts[0][1]: self.capacity_for(conflicts)}, None):
+            return self._protocol.resolve_conflicts(conflicts)
+
 
 def _check_agents(agents: Sequence[Agent]) -> list[Agent]:
-    return [
-        check_instance("each item of agents", agent, Agent, ProtocolError)
-        for agent in check_list("agents", agents, "Agent", ProtocolError)
-    ]
+    listed = check_list("agents", agents, "Agent", ProtocolError)
+    handle = getattr(sys.modules.get("ray.actor"), "ActorHandle", ())
+    if any(isinstance(agent, handle) for agent in listed):
+        raise ProtocolError(
+            "agents: a Protocol coordinates agents in one process, but got handles of Ray actors. To run "
+            "agents as actors, pass their class to camac_dra.deployment.deploy_agent"
+        )
+    return [check_instance("each item of agents", agent, Agent, ProtocolError) for agent in listed]
 
 
 def _shared_environment(team: Sequence[Agent]) -> Environment:

@@ -8,6 +8,7 @@ from typing import Literal, get_args
 
 import numpy as np
 
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     ConfigurationError,
     check_instance,
@@ -33,7 +34,8 @@ class Scheduler:
       followed by B, C, A in the next.
     - `random`: a new random order in each step.
     - `priority`: the agent with the highest priority goes first. Agents with equal priority keep their input
-      order. If ``slots`` limits the number of turns per step, a low-priority agent may never get a turn.
+      order. If ``slots`` limits the number of turns per step, a low-priority agent may never get a turn. A
+      `Protocol` passes the agents' weights as their priorities.
 
     Not thread-safe.
 
@@ -63,6 +65,8 @@ class Scheduler:
         self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
         self._slots: int | None = check_integer("slots", slots, 1, ConfigurationError, optional="for all")
         check_integer("seed", seed, 0, ConfigurationError, optional="for a random seed")
+        if seed is not None and order != "random":
+            warn_once(f"seed: has no effect with the order {order!r}, which draws nothing")
         self._rng = np.random.default_rng(seed)
         self._last_turn: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
         self._turns = itertools.count(1)
@@ -86,6 +90,10 @@ class Scheduler:
         )
         if len(ready) != len(agent_ids):
             raise ConfigurationError(f"agents must not contain duplicates, got {agent_ids}")
+        if priorities and self.order != "priority":
+            warn_once(
+                f"priorities: have no effect with the order {self.order!r}. Choose the order 'priority'"
+            )
         if self.order == "simultaneous":
             return [tuple(ready)] if ready else []
         if self.order == "round_robin":
@@ -93,6 +101,7 @@ class Scheduler:
         elif self.order == "random":
             ready = [ready[index] for index in self._rng.permutation(len(ready))]
         else:
+            check_one_of("order", self.order, ORDERS, ConfigurationError)  # it may have been assigned
             by_agent = check_instance("priorities", priorities or {}, dict, ConfigurationError)
             ranks = {
                 a: check_number(f"priority of {a!r}", r, ConfigurationError) for a, r in by_agent.items()

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import StateSyncError, check_instance, check_integer, check_text
 
 TOPIC = "shared state"
@@ -22,6 +23,8 @@ class StateSync:
         sync_interval: the number of steps between synchronizations. Each synchronization publishes the
             local state and reads the states of other agents.
     """
+
+    agent_id = Fixed[str]("Create another StateSync")
 
     def __init__(
         self, agent_id: str, bus: MessageBus, sync_interval: int = 10, *, topic: str = TOPIC

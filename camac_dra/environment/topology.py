@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, get_args
 
 import numpy as np
 
-from camac_dra.utils.customisation import Fixed
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import Fixed, overridden_methods
 from camac_dra.utils.errors import TopologyError, check_one_of
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 
@@ -62,6 +63,8 @@ class Topology:
         self._original_weights: dict[tuple[int, int], float | None] = {}
         if edges := list(connections):
             self._graph = self._graph_of(edges)
+            if overridden_methods(self, Topology, ["add_edge"]):
+                warn_once(f"{type(self).__name__}.add_edge is not called for the constructor's connections")
 
     @cached_property
     def _graph(self) -> nx.Graph | None:

@@ -45,25 +45,26 @@ class ExperienceBuffer:
 
     def __init__(self, max_size: int = 100_000, *, seed: int | np.random.Generator | None = None) -> None:
         """``seed`` is the seed or the random generator used for sampling."""
-        self._max_size = check_integer("max_size", max_size, 1, ConfigurationError)
         self._rng = np.random.default_rng(seed)
         self._added: int
         self.clear()
+        self.max_size = max_size
 
     @property
     def max_size(self) -> int:
         """The capacity, in transitions. Assigning another one keeps the latest transitions that fit."""
-        return self._max_size
+        return int(vars(self)["max_size"])  # where pickles of released versions have it
 
     @max_size.setter
     def max_size(self, max_size: int) -> None:
-        if check_integer("max_size", max_size, 1, ConfigurationError) == self._max_size:
-            return
-        latest = np.arange(self._added - min(len(self), max_size), self._added) % self._max_size
-        for name, column in self._columns.items():
-            self._columns[name] = np.zeros((max_size, *column.shape[1:]), column.dtype)
-            self._columns[name][: len(latest)] = column[latest]
-        self._max_size, self._added = int(max_size), len(latest)
+        check_integer("max_size", max_size, 1, ConfigurationError)
+        if vars(self).get("_columns") and max_size != self.max_size:
+            latest = np.arange(self._added - min(len(self), max_size), self._added) % self.max_size
+            for name, column in self._columns.items():
+                self._columns[name] = np.zeros((max_size, *column.shape[1:]), column.dtype)
+                self._columns[name][: len(latest)] = column[latest]
+            self._added = len(latest)
+        vars(self)["max_size"] = max_size
 
     def clear(self) -> None:
         """Remove all transitions, so that the buffer can be refilled with transitions of any one shape."""
@@ -71,7 +72,7 @@ class ExperienceBuffer:
         self._added = 0
 
     def __len__(self) -> int:
-        return min(self._added, self._max_size)
+        return min(self._added, self.max_size)
 
     def is_ready(self, batch_size: int) -> bool:
         """Return whether the buffer holds at least ``batch_size`` transitions."""

@@ -122,6 +122,12 @@ env.assign("running", False, lambda one: one.step(None), after=played)
 env.assign("action_space", spaces.Discrete(2), trainer_of, refused="do not match the action space")
 env.assign("observation_space", spaces.Box(0.0, 1.0, (2,)), trainer_of, refused="64")
 env.assign("coordination", lambda one: one.coordination.with_value("sync_interval", 1), synchronised)
+env.assign(
+    "coordination", lambda one: one.coordination.with_value("protocol", "gossip"), warns="does not run"
+)
+env.row(
+    "resources", lambda custom: custom and env.build().resources.allocate("cpu", 1.0), warns="only records"
+)
 
 
 def half_allocated(pool: ResourcePool, call: Any) -> Any:
@@ -167,6 +173,7 @@ topology.constructor(agents=AGENTS[::-1], connections=LINE[:1])
 topology.assign("agents", AGENTS[::-1], warns="agents was assigned")
 topology.assign("changes", np.array([[0.0, 2.0, 1.0]]), observed)
 topology.override("add_edge", lambda one: graph(one.generate("edges", AGENTS, with_edge(0, 1))))
+topology.override("add_edge", repr, warns="add_edge is not called for the constructor")
 topology.override("is_connected", lambda one: one.get_diameter())
 topology.override("neighbor_arrays", lambda one: observed(one, observation_type="graph"))
 topology.override("get_neighbors", observed, warns="get_neighbors is overridden")

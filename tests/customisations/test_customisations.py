@@ -20,6 +20,7 @@ from camac_dra.utils.config.validation import warn_once
 from tests.customisations.table import Reached, Row, Subject, members
 
 PACKAGES = [
+    "coordination",
     "environment",
     "model",
     "training",

@@ -44,7 +44,8 @@ def with_files(_: Any, call: Any) -> Any:
 
 
 config = Subject(ConfigLoader)
-config.called_by_users("load_config validate_config merge_configs get_default_config")
+config.called_by_users("load_config")
+config.override("validate_config merge_configs get_default_config", warns="load_config does not call Custom")
 config.call("load_config", {"path": "a.json"}, with_files, path="b.json")
 config.call("merge_configs", {"base": THREE, "override": {}}, base=FOUR, override=FOUR)
 config.row(

@@ -50,6 +50,8 @@ class ResourcePool:
         allocated: allocated amount of each resource.
     """
 
+    _is_record = False  # whether an environment overwrites `allocated` in each step
+
     def __init__(self, resources: Mapping[str, float]) -> None:
         """Create an unallocated pool; `resources` maps names to finite, non-negative capacities.
 
@@ -69,6 +71,10 @@ class ResourcePool:
         Raises:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
+        if self._is_record:
+            warn_once(
+                "env.resources only records the grants, so allocate() withholds nothing from the agents"
+            )
         capacity = self._capacity_of(resource_id)
         amount = _check_amount(f"amount of {resource_id!r}", amount)
         if amount > self.get_available(resource_id) + capacity * _ROUNDING:
@@ -168,6 +174,7 @@ class Environment:
         self.observation_space = self.core.single_observation_space
         self.action_space = self.core.single_action_space
         self.resources = ResourcePool(self.core.config.capacities)
+        self.resources._is_record = True
         self.running = False
         self.episodes_begun = 0
         self.episode_measures: dict[str, float] = {}
@@ -384,6 +391,10 @@ def warn_of_unused_parts(env: Environment) -> None:
     config, capacities = env._as_built
     _warn_of_edits("env.config", env.config, config)
     _warn_of_edits("env.resources.capacities", env.resources.capacities, capacities)
+    if env.coordination.protocol != "none" and env.core.agreement is None and config["action_type"] != "bids":
+        warn_once(
+            "env.coordination was given a protocol, which env.step does not run. Create a new environment"
+        )
     for name in overridden_methods(env.resources, ResourcePool, ["allocate", "deallocate", "get_available"]):
         warn_once(
             f"env.resources.{name} is overridden, but the environment never calls it: the pool only records "
