@@ -44,6 +44,11 @@ if TYPE_CHECKING:
 
 SCHEDULE_FILE = "schedule.csv"  # in the log folder
 OPTIONS = {
+    "--agent": option(
+        "CLASS",
+        "Run your subclass of Agent, given by its dotted path, in the Ray actors. Its act decides, and its "
+        "messages travel over the bus. Without --checkpoint, it has no trained model.",
+    ),
     "--protocol": option(
         "P",
         "Choose how agents agree on their requests: 'none', 'centralized', 'distributed_consensus' or "
@@ -158,7 +163,12 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         if args.plant is not None and args.policy is not None:
             shop_request.check_rule(config, args.policy)
     # Read this now, since a run that goes on may delete the checkpoint.
-    status = TrainingStatus(args.policy) if args.policy else training_status(Path(str(request.checkpoint)))
+    is_trained = args.policy is None and request.checkpoint is not None
+    status = (
+        training_status(Path(str(request.checkpoint)))
+        if is_trained
+        else TrainingStatus(args.policy or args.agent)
+    )
     if shop is None:
         print_data_notes(config, trains=False)
     with _log_folder(args.log, config, request) as log:
@@ -171,7 +181,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         print(deployed.text())
         if deployed.schedule is not None:
             path = args.schedule or log / SCHEDULE_FILE
-            save_schedule(deployed.schedule, status.name, path)
+            save_schedule(deployed.schedule, args.agent or status.name, path)
             print(format_schedule_line(deployed.schedule, path))
         elif args.schedule is not None:
             print("Schedule:    not written, because the deployment ended before the shop was done")
@@ -277,6 +287,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
         price_file=args.price,
         action_mode=args.action_mode,
         evict=args.evict,
+        agent=args.agent,
     )
     return config, request
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import os
-import re
 import shutil
 import sys
 from pathlib import Path
@@ -16,9 +15,7 @@ from camac_dra.utils.cluster.ray_settings import job_address
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_directory
-from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
-from camac_dra.utils.schema.algorithms import AUCTION_PPO
 from camac_dra.utils.schema.base import BUILTIN
 
 if TYPE_CHECKING:
@@ -94,46 +91,19 @@ def resolve_checkpoint_and_config(
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.
     """
-    from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
-    from camac_dra.models.policy_loading import changed_overrides, saved_config
+    from camac_dra.models.checkpoint_config import checkpoint_and_config
 
     if args.action_mode is not None and args.policy is not None:
         raise ConfigurationError(
             f"--action_mode: applies only to trained agents, so it cannot be used with --policy {args.policy}"
         )
     if args.checkpoint is None:
-        if args.policy is None:
+        if args.policy is None and getattr(args, "agent", None) is None:
             raise ConfigurationError(
                 "--checkpoint: is required unless --policy is given. Pass --checkpoint to use trained "
                 "agents, or --policy to use a heuristic"
             )
         return None, build_config(args.config, overrides, args.size)
-    folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
-    text = read_config_text(read_manifest(folder))
-    name = f"{folder}/config.yaml"
-    _check_no_training_settings(changed_overrides(text, name, overrides))
-
-    def load_config(settings: dict[str, Any]) -> Config:
-        if uses_stored_config(args):
-            return saved_config(text, name, settings, trust=args.trust)
-        if not changed_overrides(text, name, {"training.algorithm": AUCTION_PPO}):
-            settings = {"environment.action_type": "priority", **settings}  # keep the actions of training
-        return build_config(args.config, settings, args.size)
-
-    config = load_config(overrides)
-    if config.model.bidding is not None:
-        trained = saved_config(text, name, {"training.check_memory": False}, unused=CODE_SETTINGS).model
-        bidding = trained.bidding or "queue"
-        if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
-            config = load_config({**overrides, "model.bidding": bidding})
-    return folder, config
-
-
-def _check_no_training_settings(overrides: dict[str, Any]) -> None:
-    """Raise `ConfigurationError` if the command line overrides a setting that only affects training."""
-    for name in overrides:
-        if re.match(r"(model|training)\.(?!evaluation_|report$|check_memory$)", name):
-            raise ConfigurationError(
-                f"--{name}: is a training setting and has no effect on a trained policy. "
-                "Remove it, or train a new policy with this setting"
-            )
+    return checkpoint_and_config(
+        local_path(args.checkpoint), args.config, overrides, args.size, trust=args.trust
+    )

@@ -16,6 +16,7 @@ import torch
 from camac_dra.utils.errors import ModelError
 
 Audience = Literal["nobody", "neighbours", "everyone"]
+_MAX_PROBED_AGENTS = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,6 +111,11 @@ class JointDecider:
         """Whether the agents send only the sum of their messages."""
         return sums_messages(self.groups[0][-1])
 
+    @property
+    def reads_own_row(self) -> bool:
+        """Whether the agents need only the first row of a ``graph`` observation."""
+        return getattr(self.groups[0][-1], "reads_own_row", False)
+
     @torch.no_grad()
     def prepare(self, observations: np.ndarray) -> Prepared:
         """Prepare each network's agents, and join their messages in the order of the groups."""
@@ -155,14 +161,15 @@ def reproduces_actor(actor: Any) -> bool:
     """Return whether messages between neighbours give an `Actor`'s own outputs, on random observations."""
     if len(actor.input_shape) != 2:
         return False
-    size = actor.input_shape[0]  # each of these agents has all the others as neighbours
+    size = actor.input_shape[0]
+    agents = min(size, _MAX_PROBED_AGENTS)  # they take turns in filling each other's rows
     rows = np.random.default_rng(0).random(actor.input_shape, np.float32)
     rows[:, -1] = 1.0
-    order = (np.arange(size)[:, None] + np.arange(size)) % size
+    order = (np.arange(agents)[:, None] + np.arange(size)) % agents
     decider = JointDecider([(slice(None), actor, actor.make_decider())], torch.Tensor.numpy)
     prepared = decider.prepare(rows[None, order])
     assert prepared.message is not None
-    heard = Heard(prepared.message[:, order[:, 1:]], np.ones((1, size, size - 1), bool))
+    heard = Heard(prepared.message[:, order[:, 1:]], np.ones((1, agents, size - 1), bool))
     outputs = decider.act(prepared, heard)[0]
     expected = actor(torch.from_numpy(rows[order]).to(actor.device)).t().cpu().numpy()
     return outputs.shape == expected.shape and np.allclose(outputs, expected, rtol=1e-3, atol=1e-4)

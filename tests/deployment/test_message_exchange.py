@@ -14,10 +14,12 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
+from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
+from tests.deployment.own_agents import local_deployment
 from tests.deployment.small_deployments import communication_config, communication_policy, decide, make_hosts
 
 F32 = np.dtype(np.float32)
@@ -181,3 +183,23 @@ def test_lost_and_late_messages_are_requested_again() -> None:
         seconds, received = ring.decide()
         assert seconds < 0.2
         assert values(received[0]) == [10.0 * step + 1, 10.0 * step + 2]
+
+
+def test_deployed_agents_that_hear_messages_get_only_their_own_rows_and_the_same_grants():
+    config = communication_config(topology="fully_connected", num_agents=20)
+    policy = communication_policy(config)
+    env = VectorEnvironment(config.environment, 1)
+    env.reset(3)
+    with local_deployment(None, config, policy, per_actor=10) as deployment:
+        for _ in range(30):
+            assert deployment.plant.observe().observations.shape[:2] == (20, 1)
+            expected = env.step(policy.actions(env.observations)).info["grants"][0]
+            np.testing.assert_allclose(deployment.step().grants, expected, rtol=1e-9)
+    np.testing.assert_array_equal(deployment.plant.env.observations, env.observations)
+
+
+@pytest.mark.parametrize(("topology", "warns"), [("fully_connected", True), ("grid", False)])
+def test_warning_names_a_topology_whose_cost_is_quadratic(topology, warns, caplog):
+    config = communication_config(topology=topology, num_agents=101)
+    local_deployment(None, config, communication_policy(config), per_actor=101).close()
+    assert (f"environment.topology: {topology!r} gives each" in caplog.text) == warns

@@ -32,7 +32,7 @@ from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.deciding import Decider, SilentDecider
+from camac_dra.models.deciding import Decider, Heard, SilentDecider
 from camac_dra.training.online_learning import make_online_learner
 from camac_dra.utils.errors import BusClosedError
 
@@ -53,7 +53,7 @@ class AgentHost(Host):
         environment = spec.environment
         coordination = spec.coordination
         self._learner = _make_learner(spec)
-        self._decider = _make_decider(spec.policy, self.agent_indices)
+        self._decider = make_decider(spec.policy, self.agent_indices)
         constraints = Constraints.from_config(environment)
         self._fair_share = constraints.fair_share[self.agent_indices]  # (n, R), nominal
         topology = Topology.generate(
@@ -110,10 +110,7 @@ class AgentHost(Host):
             self._sync.tick(self._decisions)
         self._decisions += 1
         with self._only_for(state.present):
-            actions, message_cost = self._act(inputs, started)
-        intended = self._reader.from_agent_actions(
-            actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
-        )  # (n, R) or (n, P, R)
+            intended, message_cost = self._intend(inputs, started)
         intended[~state.present] = 0.0
         if self._negotiator is None:
             return AgentAnswer(state.step, intended, message_cost)
@@ -163,23 +160,36 @@ class AgentHost(Host):
         among_all[0, self.agent_indices] = present
         return self._policy.only_for(among_all)
 
-    def _act(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
-        """Return the agents' actions (n, *action_shape) and the cost of the messages that preceded them."""
+    def _intend(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
+        """Return the agents' requests (n, R) or bids (n, P, R), and the cost of their learned messages."""
         state: PlantState = inputs.state
-        observations = state.observations
-        if self._bids and self._negotiator is not None:
-            needed = 1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
-            observations = with_premium(observations, price_at(self._negotiator.level) * needed)
+        actions, _, cost = self._act(self._observations(state), inputs, started)
+        intended = self._reader.from_agent_actions(
+            actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
+        )
+        return intended, cost
+
+    def _observations(self, state: PlantState) -> np.ndarray:
+        """Return the plant's observations, with the last price if the agents negotiate it themselves."""
+        if not self._bids or self._negotiator is None:
+            return state.observations
+        needed = 1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
+        return with_premium(state.observations, price_at(self._negotiator.level) * needed)
+
+    def _act(
+        self, observations: np.ndarray, inputs: DecisionInputs, started: float
+    ) -> tuple[np.ndarray, Heard | None, CommunicationCost]:
+        """Return the policy's actions (n, *action_shape), the messages that preceded them, and their cost."""
         decider = self._decider
         if self._learner is not None:
-            self._learner.observe(state.step, observations)
+            self._learner.observe(inputs.state.step, observations)
             decider = self._learner.decider
         prepared = decider.prepare(observations[None])
         heard, cost = self._exchange_messages(prepared, inputs, started)
-        return decider.act(prepared, heard)[0], cost
+        return decider.act(prepared, heard)[0], heard, cost
 
 
-def _make_decider(policy: BatchPolicy, agents: np.ndarray) -> Decider:
+def make_decider(policy: BatchPolicy, agents: np.ndarray) -> Decider:
     """Return the decider of a process's agents, with the weights of training."""
     if isinstance(policy, JointPolicy):
         return policy.decider(agents)

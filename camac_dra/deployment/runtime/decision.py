@@ -27,11 +27,13 @@ DEAD = "dead"
 LATE = "late"
 NOT_FINITE = "not_finite"
 NO_QUORUM = "no_quorum"
+ERROR = "error"
 FALLBACKS = {  # reasons for falling back to the fair share
     DEAD: "its process was dead",
     LATE: "its answer was late",
     NOT_FINITE: "its observation or answer was not finite",
     NO_QUORUM: "too few agents answered",
+    ERROR: "its code raised an error or returned an invalid action",
 }
 
 
@@ -56,6 +58,7 @@ class AgentAnswer:
     prices: np.ndarray | float = np.nan  # (n or 1, R) clearing prices, if the agents bid
     progress: LearningProgress | None = None  # result of an update that finished since the last answer
     updating: bool = False  # whether an update is running
+    failed: np.ndarray | None = None  # (n,) bool, the user's agents whose code gave no valid action
 
 
 @dataclass(slots=True)
@@ -92,6 +95,7 @@ def merge_answers(
     - Its process is dead.
     - Its answer is missing, is more than one step old, has the wrong shape or is not finite.
     - Its observation is not finite.
+    - It is a user's agent whose code failed. It still counts towards the quorum.
     - The fraction of present agents that answered is below ``quorum``. In this case all agents fall back.
 
     Agents that fall back took no part in the agreement protocol, so the requests may exceed the capacity.
@@ -117,7 +121,7 @@ def merge_answers(
     sources[~state.present] = ABSENT
     decision.fallbacks = Counter(source for source in sources.tolist() if source not in (AGENTS, ABSENT))
     num_present = int(state.present.sum())
-    if ((sources == AGENTS) | (sources == OUTDATED)).sum() < quorum * num_present:
+    if ((sources == AGENTS) | (sources == OUTDATED) | (sources == ERROR)).sum() < quorum * num_present:
         decision.fallbacks[NO_QUORUM] = num_present
         decision.requests = fallback
         sources[(sources == AGENTS) | (sources == OUTDATED)] = NO_QUORUM
@@ -155,6 +159,9 @@ def _accept_answers(
         elif answer.requests.shape == (len(agents), *fallback.shape[1:]):
             rows = answer.requests.reshape(len(agents), -1)
             valid = has_finite_observation[agents] & ((rows >= 0.0) & (rows < np.inf)).all(axis=1)
+            if answer.failed is not None:
+                valid &= ~answer.failed
+                sources[agents[answer.failed]] = ERROR
             sources[agents[valid]] = OUTDATED if answer.step < state.step else AGENTS
             decision.requests[agents[valid]] = answer.requests[valid]
             clearing_prices[agents] = answer.prices

@@ -7,11 +7,13 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import numpy as np
 import ray
 
+from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.plant import MeasuredPlant, Plant
 from camac_dra.coordination.plant_history import HISTORY_FILE
 from camac_dra.deployment.learning.store import LEARNED, LearningStore
@@ -23,6 +25,12 @@ from camac_dra.deployment.runtime.reporter import Reporter, omitted_tags
 from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
+from camac_dra.deployment.runtime.user_agents.deployment import (
+    UserAgentDeployment,
+    agent_path,
+    load_agent_class,
+)
+from camac_dra.deployment.runtime.user_agents.host import NoPolicy
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
@@ -38,6 +46,7 @@ from camac_dra.training.online_learning import learns_online, make_online_settin
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
+    AgentError,
     CamacError,
     CapabilityError,
     ConfigurationError,
@@ -59,6 +68,7 @@ _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
     "--quorum": "each agent that answers in time keeps its own action",
     "--price": "the environment supplies all observations",
     "--evict": "there are no pods to evict",
+    "--agent": "an Agent acts in the built-in allocation problem or one of its scenarios",
 }
 
 
@@ -81,16 +91,32 @@ class Request:
     price_file: str | None = None  # price source for a real plant
     action_mode: str | None = None  # None: use the checkpoint's mode
     evict: bool = False  # evict pods that Kubernetes admits above their quota
+    agent: str | Callable[..., Agent] | None = None  # a user's subclass of `Agent`, or its dotted path
 
     def __post_init__(self) -> None:
-        """Raise `ConfigurationError` if ``steps`` is below 1, or ``learn`` is set without trained agents."""
+        """Raise `ConfigurationError` if ``steps`` is below 1, or the options cannot be combined."""
         if self.steps is not None and self.steps < 1:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
+        if self.agent is not None:
+            self._check_agent_options()
         if self.learn and (self.rule is not None or self.checkpoint is None):
             raise ConfigurationError(
                 f"--learn: needs trained agents from a --checkpoint. The baseline {self.rule} has nothing "
                 "to learn"
             )
+
+    def _check_agent_options(self) -> None:
+        if self.rule is not None:
+            raise ConfigurationError(
+                "--agent: cannot be used with --policy, because a baseline decides without agents. Pass "
+                "--checkpoint, or neither for a hand-written agent"
+            )
+        if self.learn:
+            raise ConfigurationError(
+                "--agent: cannot be used with --learn, which assumes that the policy's own bids are submitted"
+            )
+        if self.action_mode is not None and self.checkpoint is None:
+            raise ConfigurationError("--action_mode: applies only to the trained agents of a --checkpoint")
 
 
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
@@ -107,6 +133,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     if config.environment.factory is not None:
         return _deploy_third_party(config, request, say)
     _check_simulated_shop(config, request)
+    start = _deployment_class(request)
     policy = _load_policy(config, request)
     for note in action_mode_notes(getattr(policy, "action_mode", None)):
         say(note)
@@ -131,7 +158,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         omitted = omitted_tags(task.curves(), shadow=request.options.shadow)
         report = Reporter(say, steps, learning, writer, omitted)
         deployment = stack.enter_context(
-            Deployment(
+            start(
                 plant,
                 policy,
                 config.coordination,
@@ -148,7 +175,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
             _make_decisions(deployment, steps, stop, say)
-        except (PlantError, FleetError) as error:
+        except (PlantError, FleetError, AgentError) as error:
             failures.append(error)
         summary = deployment.summary()
     return Deployed(
@@ -169,6 +196,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
 def _deploy_third_party(config: Config, request: Request, say: Callable[[str], None]) -> Deployed:
     options = request.options
     given = {
+        "--agent": request.agent is not None,
         "--policy": request.rule is not None or request.checkpoint is None,
         "--learn": request.learn,
         "--shadow": options.shadow,
@@ -226,6 +254,14 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             )
 
 
+def _deployment_class(request: Request) -> Callable[..., Deployment]:
+    if request.agent is None:
+        return Deployment
+    return partial(
+        UserAgentDeployment, load_agent_class(request.agent, has_model=request.checkpoint is not None)
+    )
+
+
 def _episode_steps(config: Config, plant: Plant) -> int | None:
     """Return the decisions of one episode, or None for a shop, where they depend on the bids."""
     return None if plant.env.dynamics.makes_schedules else _deployed_problem(config).max_episode_length
@@ -240,6 +276,8 @@ def _make_decisions(
     else:
         say(f"Making {steps} decision{'s' * (steps > 1)}")
         deployment.run(steps, lambda: bool(stop))
+    if isinstance(deployment, UserAgentDeployment):
+        deployment.check_agents_decided()
 
 
 def _learning_result(store: LearningStore) -> LearningResult:
@@ -301,7 +339,8 @@ def _connect(
 def join_cluster(config: Config, request: Request, stack: ExitStack, say: Callable[[str], None]) -> None:
     """Connect to the request's cluster, if any, and lock the plant before a second deployment touches it."""
     if request.address is not None:
-        stack.enter_context(ray_session(1, request.address, configs=[config], say=say))
+        code = [] if request.agent is None else [agent_path(request.agent)]
+        stack.enter_context(ray_session(1, request.address, configs=[config], code=code, say=say))
         stack.enter_context(_plant_lock(None if request.options.shadow else request.plant))
 
 
@@ -326,6 +365,8 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
 
     Raise `CapabilityError` if ``--learn`` was given but the trained policy cannot learn online.
     """
+    if request.agent is not None and request.checkpoint is None:
+        return NoPolicy()
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
     policy = load_agents(config, request, _deployed_problem(config))

@@ -22,7 +22,7 @@ from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPla
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, merge_answers
-from camac_dra.deployment.runtime.host import BatchPolicy
+from camac_dra.deployment.runtime.host import BatchPolicy, Host
 from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result
@@ -33,6 +33,8 @@ from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.environment.allocation.serving import load_compiled_loops
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.utils.errors import (
@@ -49,6 +51,7 @@ __all__ = ["Deployment", "Options"]
 
 _CAPACITY_TOLERANCE = 1e-9
 _RESTART_TIMEOUT = 60.0  # seconds that a simulation waits for a lost process
+_MANY_NEIGHBOURS = 100
 
 _log = logging.getLogger(__name__)
 
@@ -120,7 +123,11 @@ class Deployment(DecisionLoop[Summary]):
         self._quorum = options.quorum if self._fallback_rule is None else 0.0
         if self._fallback_rule is not None and options.quorum != Options().quorum:
             _log.warning("--quorum: has no effect in a shop, where a rule decides auctions that lack a bid")
-        super().__init__(names, hosted, AgentHost, env.config, coordination, options, report, say, learning)
+        _warn_of_many_neighbours(env)
+        host = self._host_class()
+        super().__init__(names, hosted, host, env.config, coordination, options, report, say, learning)
+        if self._reads_own_rows(hosted):
+            self._cleanup.enter_context(env.own_rows_only())
         self._plant_thread = PlantThread()
         self._plant_thread.stop = self._is_stopped
         self._cleanup.callback(self._plant_thread.close)
@@ -132,6 +139,15 @@ class Deployment(DecisionLoop[Summary]):
         self._log = None if folder is None else DecisionLog(folder, names, env.resource_ids)
         self.last_decided: Decision | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
+
+    def _host_class(self) -> Callable[..., Host]:
+        return AgentHost
+
+    def _reads_own_rows(self, policy: BatchPolicy | None) -> bool:
+        """Return whether the agents need no neighbours' rows, since they hear their neighbours by message."""
+        if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
+            return False
+        return getattr(policy.decider(), "reads_own_row", False)
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
         """Run as `DecisionLoop.run` does, and then collect the agents' online updates.
@@ -223,7 +239,8 @@ class Deployment(DecisionLoop[Summary]):
     def get_status(self, agent_id: str) -> dict[str, Any] | None:
         """Return an agent's status, or None if the agent's process is dead or unresponsive.
 
-        The result is also None if the policy is a heuristic, which has no agent processes.
+        The result is also None if the policy is a heuristic, which has no agent processes. For a user's
+        agent, it is that of `Agent.get_status`.
 
         Returns:
             agent_id: the agent's name.
@@ -322,3 +339,16 @@ class Deployment(DecisionLoop[Summary]):
         """Return whether any group's total ``grants`` (N, R) exceed that group's ``capacity`` (K, R)."""
         load = self.plant.env.constraints.groups.load(grants[None])[0]  # (K, R)
         return bool((load > capacity * (1.0 + _CAPACITY_TOLERANCE)).any())
+
+
+def _warn_of_many_neighbours(env: VectorEnvironment) -> None:
+    neighbours = env.single_observation_space.shape[0] - 1
+    if env.config.observation_type == "graph" and neighbours >= _MANY_NEIGHBOURS:
+        _log.warning(
+            "environment.topology: %r gives each of the %d agents up to %d neighbours to read, so a "
+            "decision's cost grows with the square of the agents. Train with a sparser topology, such as "
+            "'grid', or set environment.max_neighbors",
+            env.config.topology,
+            env.num_agents,
+            neighbours,
+        )

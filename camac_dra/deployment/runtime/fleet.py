@@ -57,6 +57,8 @@ class Fleet:
         deaths: number of processes that had to be replaced.
         recoveries: seconds from each loss until the new process was ready.
         problems: counts of the errors raised by processes.
+        on_answer: a callback for every answer and the index of its process, even if the answer is too late.
+        on_loss: a callback for the index of every process that is lost.
     """
 
     def __init__(
@@ -96,6 +98,8 @@ class Fleet:
         self.deaths = 0
         self.recoveries: list[float] = []
         self.problems: Counter[str] = Counter()
+        self.on_answer: Callable[[int, AgentAnswer], None] = lambda index, answer: None
+        self.on_loss: Callable[[int], None] = lambda index: None
         self._start_failure: Exception | None = None  # of a replacement
         try:
             if specs:
@@ -217,6 +221,15 @@ class Fleet:
             process.updating = False
         self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
 
+    def call_idle(self, method: str, seconds: float) -> None:
+        """Call a method of the idle processes' hosts; ``on_answer`` gets the answers within ``seconds``."""
+        indices = self.idle
+        for index in indices:
+            process = self._processes[index]
+            process.call = process.actor.call_pickled.remote(method)
+            process.called_at = time.monotonic()
+        self._collect(indices, seconds)
+
     def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
         """Wait until every dead or unresponsive process has been replaced by one that is ready.
 
@@ -285,6 +298,7 @@ class Fleet:
         if process.lost_at is None:
             process.lost_at = time.monotonic()
             self.deaths += 1
+            self.on_loss(index)
             self._say(f"Process {index + 1} on {self._placement.host(index)} is lost; replacing it")
         if is_head_reachable():
             ray.kill(process.actor)
@@ -313,6 +327,7 @@ class Fleet:
                 answer = answers[index] = pickle.loads(result)
                 process.updating = answer.updating
                 self._store_progress(index, answer.progress)
+                self.on_answer(index, answer)
             elif isinstance(result, LearningProgress):
                 self._store_progress(index, result)
             elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pickle
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Protocol
@@ -54,7 +54,7 @@ class HostSpec:
     faults: MessageFaults | None = None
     learning: OnlineSettings | None = None  # None: the weights are frozen
     learned: LearnerState | None = None  # learner state to resume from
-    host: type[Host] | None = None  # the class that an `AgentActor` runs
+    host: Callable[..., Host] | None = None  # builds what an `AgentActor` runs
 
 
 class Host(ABC):
@@ -125,6 +125,10 @@ class AgentActor:
     def decide_pickled(self, inputs: bytes) -> bytes:
         """Call `Host.decide` with pickled inputs and answer: Ray passes bytes much faster than objects."""
         return dumps(self._host.decide(pickle.loads(inputs)), portable=True)
+
+    def call_pickled(self, method: str) -> bytes:
+        """Return the pickled `AgentAnswer` of another of the host's methods."""
+        return dumps(getattr(self._host, method)(), portable=True)
 
     def call(self, method: str, *arguments: Any) -> Any:
         """Return the result of another of the host's methods."""

@@ -27,6 +27,7 @@ from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STARTUP_SECONDS = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
 _AGENTS_TIME_SHARE = 0.8  # of the message timeout; the rest lets the answers arrive in time
+_UNACKNOWLEDGED_DECISIONS = 1000  # room in a queue for delivered batches, which are acknowledged later
 
 _log = logging.getLogger(__name__)
 
@@ -82,7 +83,7 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         self,
         agents: Sequence[str],
         policy: BatchPolicy | None,
-        host: type[Host],
+        host: Callable[..., Host],
         environment: EnvironmentConfig,
         coordination: CoordinationConfig,
         options: Options,
@@ -114,7 +115,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             mailboxes = {agents[agent]: agents[members[0]] for members in self._members for agent in members}
             shared = (environment, coordination, policy, mailboxes, options.chaos)
             specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
-        self._start(specs, coordination.max_queue_size, say)
+        # A queue of the bus serves all the agents of a process.
+        self._start(specs, coordination.max_queue_size * len(agents) + _UNACKNOWLEDGED_DECISIONS, say)
         self._started = time.monotonic()
         self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)
 
@@ -204,6 +206,9 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             process: DecisionInputs(state.of(members[process]), seconds, gone, self._cut, self._episode_start)
             for process in (self.fleet.idle if processes is None else processes)
         }
+        return self._request(inputs, timeout)
+
+    def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:
         return self.fleet.request_decisions(inputs, timeout)
 
     def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:

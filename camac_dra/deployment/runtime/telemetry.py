@@ -19,6 +19,17 @@ _RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in 
 
 
 @dataclass(frozen=True)
+class MessageCounts:
+    """The messages of a user's agents. Each one that was sent is delivered, dead or waiting."""
+
+    sent: int
+    delivered: int
+    dead: int
+    waiting: int  # for the next decision, or for a process that is dead or busy
+    late: int  # those that missed a decision of their recipient
+
+
+@dataclass(frozen=True)
 class Summary:
     """Aggregate metrics of a deployment. Times are in seconds."""
 
@@ -55,6 +66,7 @@ class Summary:
     got_least: Sequence[Shortfall]
     on_time: float | None = None  # share of served or overdue work that was on time; None: no deadlines
     requested_by: dict[str, dict[str, float]] | None = None  # like ``granted_to``; None with plain queues
+    agent_messages: MessageCounts | None = None  # None without a user's agents
 
 
 class Telemetry(RuntimeTelemetry):
@@ -198,6 +210,11 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         f"{summary.message_bytes / 1024:.1f} KiB per decision",
     }
     lines = runtime_lines(summary, allocation)
+    if (counts := summary.agent_messages) is not None:
+        lines["Messages"] = (
+            f"{counts.sent:,} sent, {counts.delivered:,} delivered, {counts.dead:,} dead, "
+            f"{counts.waiting:,} waiting at the end; {counts.late:,} late"
+        )
     if summary.shadow:
         rows = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
         amounts = ", ".join(f"{name} {amount:.4g} (actual {applied:.4g})" for name, amount, applied in rows)

@@ -130,6 +130,7 @@ class _MessageDecider:
     network: CommunicationNetwork
     actor: Actor
     audience: Audience = "neighbours"
+    reads_own_row: bool = True
 
     def prepare(self, observations: np.ndarray) -> Prepared:
         rows = torch.tensor(observations[:, :, 0, :-1], dtype=torch.float32, device=self.actor.device)

@@ -44,17 +44,19 @@ class Packed:
 
 
 @contextmanager
-def packed(configs: Sequence[Config] = (), files: Iterable[str] = ()) -> Iterator[Packed]:
+def packed(
+    configs: Sequence[Config] = (), files: Iterable[str] = (), names: Sequence[str] = ()
+) -> Iterator[Packed]:
     """Prepare the upload for running ``configs``, with further data ``files``. It lasts until the block ends.
 
     The current folder becomes the workers' working directory. It is uploaded whole if it holds the user's
-    code, and otherwise only for the files that the settings name.
+    code, and otherwise only for the files that the settings name. ``names`` are dotted paths of further code.
 
     Raises:
         OutputError: the copies cannot be written.
     """
     created_ns = time.time_ns()
-    code = find_user_code(name for config in configs for name in iter_strings(find_code_settings(config)))
+    code = find_user_code([*names, *iter_strings([find_code_settings(config) for config in configs])])
     layout = Layout.of(code)
     data = find_paths([*files, *(file for config in configs for file in data_files(config))])
     settings = [config.model_dump(include=_SECTIONS) for config in configs]

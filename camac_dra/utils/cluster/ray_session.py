@@ -59,14 +59,15 @@ def ray_session(
     *,
     check_memory: bool = True,
     configs: Sequence[Config] = (),
+    code: Sequence[str] = (),
     say: Callable[[str], None] | None = None,
 ) -> Iterator[None]:
     """Run the block with Ray, either on the cluster at ``address`` or on a new local instance.
 
     A local instance is sized for ``processes`` worker processes. Ray is not started if ``processes`` is 0 and
     there is no address. If Ray is already initialised in this process, the existing instance is reused and
-    left running. A cluster gets the data ``files``, and the user's code and files for ``configs``; ``say``
-    reports what was uploaded.
+    left running. A cluster gets the data ``files``, the user's code and files for ``configs``, and the
+    modules of the dotted paths in ``code``; ``say`` reports what was uploaded.
 
     Raises:
         ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package or has another
@@ -88,7 +89,7 @@ def ray_session(
         # Declare a logical CPU for every process, even with fewer cores; otherwise Ray would wait forever.
         _start(max(processes + 1, available_cores()))
     else:
-        summary = _connect(address, files, configs)
+        summary = _connect(address, files, configs, code)
     try:
         # Once Ray runs, SIGTERM would abort the process with a dump.
         with as_ctrl_c((signal.SIGTERM, *HANGUP)):
@@ -120,13 +121,13 @@ def _summarize_error(error: Exception) -> str:
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
 
 
-def _connect(address: str, files: Iterable[str], configs: Sequence[Config]) -> str:
+def _connect(address: str, files: Iterable[str], configs: Sequence[Config], code: Sequence[str]) -> str:
     """Connect to a cluster with Ray's standard authentication: the user's ``RAY_AUTH_MODE`` and token."""
     from ray.exceptions import RayError
 
     try:
         _check_address(address)
-        return join_ray(address, files, configs)
+        return join_ray(address, files, configs, code)
     except CamacError:
         raise
     except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: missing or wrong token

@@ -90,11 +90,13 @@ def start_ray(**options: Any) -> None:
                 ray.init(**options)
 
 
-def join_ray(address: str, files: Iterable[str] = (), configs: Sequence[Config] = ()) -> str:
+def join_ray(
+    address: str, files: Iterable[str] = (), configs: Sequence[Config] = (), code: Sequence[str] = ()
+) -> str:
     """Connect to a running cluster at ``address`` (HOST:PORT or auto), with the user's token if there is one.
 
-    This package, the data ``files`` and the user's code and files for ``configs`` are uploaded, so other
-    nodes need only the packages in requirements.txt. Returns a summary of the upload for the user.
+    This package, the data ``files`` and the user's code and files for ``configs`` and ``code`` are
+    uploaded, so other nodes need only the packages in requirements.txt. Returns a summary of the upload.
     """
     import ray
 
@@ -107,7 +109,7 @@ def join_ray(address: str, files: Iterable[str] = (), configs: Sequence[Config] 
         os.environ[OVERRIDE_JOB] = "1"
     is_loopback = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
     with (
-        packed(configs, files) as upload,
+        packed(configs, files, code) as upload,
         ray_internals.on_loopback() if is_loopback else nullcontext(),
         ray_internals.limited_connection_attempts(),
     ):

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 
 _NO_AGREEMENT = "the highest bid wins, and there are no requests to agree on"
 _REFUSED = {  # why each does not apply; a section stands for its settings
+    "--agent": "its agents come and go with the orders. Omit --plant to run yours in a simulated shop",
     "--data": "the orders come from the shop's state",
     "--now": "the shop's state has the present time",
     "--sheet": "the shop's state is no workbook",

@@ -1,0 +1,78 @@
+"""The Python entry point that runs a user's subclass of `Agent` as Ray actors."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from camac_dra.coordination.agent import Agent
+from camac_dra.deployment.runtime.chaos import ChaosSpec
+from camac_dra.deployment.runtime.deploy import Request, deploy
+from camac_dra.deployment.runtime.deployment import Options
+from camac_dra.deployment.runtime.report import Deployed
+from camac_dra.models.checkpoint_config import checkpoint_and_config
+from camac_dra.utils.cluster.ray_settings import job_address
+from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.file_handler import StrPath
+
+
+def deploy_agent(
+    agent: str | Callable[..., Agent],
+    checkpoint: StrPath | None = None,
+    *,
+    config: Source = None,
+    overrides: Mapping[str, Any] | None = None,
+    steps: int | None = None,
+    seed: int | None = None,
+    agents_per_actor: int | None = None,
+    plant: str | None = None,
+    interval: float = 0.0,
+    shadow: bool = False,
+    chaos: str = "",
+    address: str | None = None,
+    log_dir: StrPath | None = None,
+    trust: bool = False,
+) -> Deployed:
+    """Run a subclass of `Agent` in Ray actors, as ``deploy --agent`` does, and return the result.
+
+    The other arguments are the options of ``deploy`` with the same names. The result has the ``summary``,
+    the counts of the agents' errors in ``problems``, and a ``text()`` for the terminal.
+
+    Args:
+        agent: the class, which may be defined in a script or notebook; its dotted path; or a
+            `functools.partial` that gives it further arguments.
+        checkpoint: a run or checkpoint with the trained policy. With None, the agents have no model.
+        config: a file, a built-in name, a dict or a `Config`; by default, the checkpoint's.
+        overrides: settings by dotted path, such as ``{"coordination.protocol": "gossip"}``.
+        log_dir: the folder for the decision log and TensorBoard's events; None writes nothing.
+
+    Raises:
+        ConfigurationError, CheckpointError: an argument is invalid, or the combination cannot work.
+        FleetError: the agents' processes fail to start, for example because the constructor raises.
+        AgentError: no decision was an agent's own.
+        PlantError: the plant has failed for good.
+        KeyboardInterrupt: Ctrl-C has stopped the deployment, after its current decision.
+    """
+    folder = None
+    if checkpoint is None:
+        settings = build_config(config, overrides)
+    else:
+        folder, settings = checkpoint_and_config(checkpoint, config, dict(overrides or {}), trust=trust)
+    options = Options(agents_per_actor, interval=interval, shadow=shadow, chaos=ChaosSpec.parse(chaos))
+    request = Request(
+        folder,
+        agent=agent,
+        seed=seed,
+        steps=steps,
+        plant=plant,
+        options=options,
+        address=address or job_address(),
+        log_dir=log_dir,
+        trust=trust,
+    )
+    deployed = deploy(settings, request)
+    if deployed.failure is not None:
+        raise deployed.failure
+    if deployed.signal_number is not None:
+        raise KeyboardInterrupt
+    return deployed

@@ -1,0 +1,74 @@
+"""The records that agent processes and the main process exchange about the agents' messages and errors."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+
+
+class BatchId(NamedTuple):
+    """The identity of a batch among those to one process. Batches are delivered in this order."""
+
+    decision: int
+    sender: int  # a process
+
+
+class Batch(NamedTuple):
+    """The messages from one process to another in one decision."""
+
+    data: bytes  # a pickled list of (sender, recipient, pickled message)
+    recipients: Counter[str]
+
+
+@dataclass(frozen=True)
+class Briefing:
+    """What a process must know about messages for one decision."""
+
+    decision: int  # counts all decisions of the deployment
+    due: frozenset[BatchId] = frozenset()  # to deliver now
+    deferred: frozenset[BatchId] = frozenset()  # to keep: behind a partition, or not yet in a receipt
+    waiting: Mapping[str, int] = field(default_factory=dict)  # messages by recipient, if it cannot read now
+    published: Mapping[int, int] = field(default_factory=dict)  # by process, the decision of its last states
+
+
+@dataclass
+class Receipt:
+    """What a process did with messages in one decision."""
+
+    sent: dict[int, Batch] = field(default_factory=dict)  # by receiving process
+    read: list[BatchId] = field(default_factory=list)
+    missed: list[BatchId] = field(default_factory=list)  # due, but not there in time
+    rejected: int = 0  # messages in the batches that were read, but that their recipients did not handle
+    refused: int = 0  # messages whose batch the bus did not accept
+    has_published: bool = False  # whether any agent published its state
+
+
+@dataclass
+class Failure:
+    """An error of a user's agent, and how often its kind occurred in one decision."""
+
+    summary: str  # one line
+    traceback: str  # empty for an invalid action
+    count: int = 0
+
+
+@dataclass(frozen=True)
+class BriefedInputs(DecisionInputs):
+    """The inputs of a process that runs a user's agents."""
+
+    briefing: Briefing = field(default_factory=lambda: Briefing(0))
+
+
+@dataclass(frozen=True)
+class UserAnswer(AgentAnswer):
+    """The answer of a process that runs a user's agents."""
+
+    receipt: Receipt = field(default_factory=Receipt)
+    failures: Mapping[str, Failure] = field(default_factory=dict)  # by the error's type and place
+    printed: str = ""
+    records: list[logging.LogRecord] = field(default_factory=list)

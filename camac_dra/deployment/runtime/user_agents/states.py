@@ -1,0 +1,70 @@
+"""The published states of a user's agents, which travel as one value per process."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from camac_dra.coordination.agent import TOPIC
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
+from camac_dra.deployment.runtime.user_agents.receipts import Briefing
+
+State = dict[str, Any]
+
+
+class StateExchange:
+    """Publishes the states of one process's agents, and reads those of other processes on demand.
+
+    A state becomes visible in the decision after its publication, wherever the two agents run.
+    """
+
+    def __init__(self, bus: MessageBus, process: int, process_of: Mapping[str, int]) -> None:
+        self._bus = bus
+        self._process = process
+        self._process_of = process_of
+        self._new: dict[str, State] = {}  # published in this decision
+        self._states: dict[int, dict[str, State]] = {process: {}}  # by process
+        self._versions: dict[int, int] = {}  # by process, the decision of the last states that were asked for
+        self._briefing = Briefing(0)
+        self._unreachable: frozenset[str] = frozenset()
+        self._deadline = 0.0
+
+    def begin(self, briefing: Briefing, unreachable: frozenset[str], deadline: float) -> None:
+        """Begin a decision, whose reads skip ``unreachable`` agents and end by the monotonic ``deadline``."""
+        self._briefing = briefing
+        self._unreachable = unreachable
+        self._deadline = deadline
+
+    def put(self, agent_id: str, state: State) -> None:
+        """Keep an agent's state for `publish`."""
+        self._new[agent_id] = dict(state)
+
+    def publish(self) -> bool:
+        """Publish the states of this process if any is new, and return whether that is so."""
+        if not self._new:
+            return False
+        before = self._states[self._process]  # for a process that is still in this decision
+        now = self._states[self._process] = before | self._new
+        self._new = {}
+        value = {"before": before, "now": now}
+        self._bus.publish(mailbox_of(self._process), TOPIC, value, version=self._briefing.decision)
+        return True
+
+    def get(self, agent_ids: Sequence[str]) -> list[State | None]:
+        """Return each agent's latest state from before this decision, or None if none is known."""
+        processes = [self._process_of.get(name, -1) for name in agent_ids]
+        reachable = {p for p, name in zip(processes, agent_ids, strict=True) if name not in self._unreachable}
+        for process in reachable - {self._process}:
+            version = self._briefing.published.get(process)
+            if version not in (None, self._versions.get(process)):
+                self._read(process, version)
+        return [self._states.get(p, {}).get(name) for p, name in zip(processes, agent_ids, strict=True)]
+
+    def _read(self, process: int, version: Any) -> None:
+        self._versions[process] = version
+        seconds = max(0.0, self._deadline - time.monotonic())
+        (latest,) = self._bus.latest_many([(mailbox_of(process), TOPIC)], at_least=version, timeout=seconds)
+        if latest is not None:
+            self._states[process] = latest[1]["now" if latest[0] < self._briefing.decision else "before"]

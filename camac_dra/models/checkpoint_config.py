@@ -1,0 +1,59 @@
+"""The configuration with which a checkpoint's agents are evaluated or deployed."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Any
+
+from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
+from camac_dra.models.policy_loading import changed_overrides, saved_config
+from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.imports import CODE_SETTINGS
+from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import AUCTION_PPO
+
+
+def checkpoint_and_config(
+    path: StrPath, source: Source, overrides: dict[str, Any], size: str | None = None, *, trust: bool = False
+) -> tuple[Path, Config]:
+    """Return the best checkpoint at ``path``, and its stored configuration with ``overrides``.
+
+    A ``source`` or ``size`` replaces the stored configuration, except for the agents' kind of actions and
+    observations.
+
+    Raises:
+        CheckpointError: there is no checkpoint, or it names code that is not trusted.
+        ConfigurationError: a setting is invalid, or affects only training.
+    """
+    folder = find_checkpoint(path, prefer_best=True)
+    text = read_config_text(read_manifest(folder))
+    name = f"{folder}/config.yaml"
+    _check_no_training_settings(changed_overrides(text, name, overrides))
+
+    def load_config(settings: dict[str, Any]) -> Config:
+        if source is None and size is None:
+            return saved_config(text, name, settings, trust=trust)
+        if not changed_overrides(text, name, {"training.algorithm": AUCTION_PPO}):
+            settings = {"environment.action_type": "priority", **settings}  # keep the actions of training
+        return build_config(source, settings, size)
+
+    config = load_config(overrides)
+    if config.model.bidding is not None:
+        trained = saved_config(text, name, {"training.check_memory": False}, unused=CODE_SETTINGS).model
+        bidding = trained.bidding or "queue"
+        if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
+            config = load_config({**overrides, "model.bidding": bidding})
+    return folder, config
+
+
+def _check_no_training_settings(overrides: dict[str, Any]) -> None:
+    """Raise `ConfigurationError` if the command line overrides a setting that only affects training."""
+    for name in overrides:
+        if re.match(r"(model|training)\.(?!evaluation_|report$|check_memory$)", name):
+            raise ConfigurationError(
+                f"--{name}: is a training setting and has no effect on a trained policy. "
+                "Remove it, or train a new policy with this setting"
+            )
