@@ -106,6 +106,19 @@ def test_own_talking_network_trains_and_deploys(ray_cluster: Any, capsys: pytest
     assert max(ends) == shop["makespans"]["trained"] != shop["makespans"]["no_messages"]
 
 
+@pytest.mark.slow
+def test_own_agents_give_a_result_with_and_without_their_messages(
+    ray_cluster: Any, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "argv", ["actors.py"])
+    runpy.run_path(str(FOLDER / "actors.py"), run_name="__main__")
+    output = capsys.readouterr().out
+    talking, silent = re.findall(r"Messages: +([\d,]+) sent, [\d,]+ delivered, 0 dead", output)
+    assert talking != silent == "0"
+    assert len(set(re.findall(r"Reward: +(\S+)", output))) == 2
+    assert len((FOLDER / "actors.py").read_text().splitlines()) <= 60
+
+
 @uses_rllib
 def test_workshop_learns_to_beat_its_rule(ray_cluster: Any) -> None:
     assert main([*arguments_of(command_of("workshop.py")), "--quiet"]) == 0

@@ -14,7 +14,6 @@ Agents request their whole demand and agree on a feasible allocation, so no trai
 from __future__ import annotations
 
 import argparse
-import importlib
 import itertools
 import json
 import tempfile
@@ -27,6 +26,7 @@ from typing import Any
 
 import numpy as np
 import ray
+from _cpu_time import cpu_seconds
 from _memory import MIB, private_mib
 
 from camac_dra.coordination.message_bus import MessageBus
@@ -128,12 +128,6 @@ class Echo:
     def echo(self, data: bytes) -> bytes:
         """Return the argument."""
         return data
-
-
-def cpu_seconds() -> float:
-    """Return the CPU time of this process and its living children, including Ray's."""
-    children = importlib.import_module("psutil").Process().children(recursive=True)  # bundled with Ray
-    return time.process_time() + sum(sum(child.cpu_times()[:2]) for child in children)
 
 
 def overhead(quick: bool) -> dict[str, float]:

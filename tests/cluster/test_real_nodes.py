@@ -5,6 +5,7 @@ Tests with their own ``machines`` come first, so that the shared ``cluster`` doe
 """
 
 import json
+import re
 import shutil
 import time
 
@@ -26,6 +27,7 @@ from tests.cluster.jobs import (
     train_to_deploy,
 )
 from tests.cluster.nodes import PROJECT, eventually
+from tests.test_readme import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
@@ -294,6 +296,22 @@ def test_orders_on_three_nodes_exchange_their_notes(cluster):
     assert (summary["learned_messages"], summary["missed_messages"], summary["fallbacks"]) == (12, 0, {})
     agents = load_policy(cluster.home() / PROJECT / "runs" / "talking")
     assert summary["episodes"][0]["makespan"] == evaluate(agents, config.held_out(), 1, 0).means()["makespan"]
+
+
+def test_users_agents_travel_to_three_nodes_and_message_each_other(cluster):
+    folder = cluster.home() / PROJECT
+    shutil.copy(ROOT / "examples" / "actors.py", folder / "my_agents.py")
+    with Job(cluster, f"python my_agents.py {ON_CLUSTER}") as script:
+        assert script.wait() == 0, script.output()
+    assert re.search(r"Messages: +[1-9][\d,]* sent, [\d,]+ delivered, 0 dead", script.output())
+    assert script.output().count("Fallbacks:   none") == 2
+    train_to_deploy(cluster)
+    with Deploy(cluster, "--agent my_agents.Neighbour --agents_per_actor 4 --steps 100000") as deploy:
+        deploy.undisturbed(50)
+        assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
+        deploy.signal("TERM")
+        messages = deploy.summary()["agent_messages"]
+    assert messages["delivered"] > messages["dead"] == 0
 
 
 def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
