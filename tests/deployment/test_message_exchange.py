@@ -8,16 +8,17 @@ from typing import Any
 
 import numpy as np
 import pytest
+import torch
 
 from camac_dra.coordination.agreement import Channel, CommunicationCost, MessageFaults
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
-from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.networks.communication import CommunicationNetwork
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
 from tests.deployment.own_agents import local_deployment
 from tests.deployment.small_deployments import communication_config, communication_policy, decide, make_hosts
@@ -186,13 +187,13 @@ def test_lost_and_late_messages_are_requested_again() -> None:
 
 
 def test_deployed_agents_that_hear_messages_get_only_their_own_rows_and_the_same_grants():
-    config = communication_config(topology="fully_connected", num_agents=20)
+    config = communication_config(topology="fully_connected", num_agents=70)
     policy = communication_policy(config)
     env = VectorEnvironment(config.environment, 1)
     env.reset(3)
-    with local_deployment(None, config, policy, per_actor=10) as deployment:
+    with local_deployment(None, config, policy, per_actor=35) as deployment:
         for _ in range(30):
-            assert deployment.plant.observe().observations.shape[:2] == (20, 1)
+            assert deployment.plant.observe().observations.shape[:2] == (70, 1)
             expected = env.step(policy.actions(env.observations)).info["grants"][0]
             np.testing.assert_allclose(deployment.step().grants, expected, rtol=1e-9)
     np.testing.assert_array_equal(deployment.plant.env.observations, env.observations)
@@ -203,3 +204,16 @@ def test_warning_names_a_topology_whose_cost_is_quadratic(topology, warns, caplo
     config = communication_config(topology=topology, num_agents=101)
     local_deployment(None, config, communication_policy(config), per_actor=101).close()
     assert (f"environment.topology: {topology!r} gives each" in caplog.text) == warns
+
+
+def test_attention_to_many_messages_equals_the_forward_pass():
+    network = CommunicationNetwork(6, 5, output_size=3, seed=0).double().requires_grad_(False)
+    generator = torch.Generator().manual_seed(0)
+    for weight in network.parameters():  # the biases too
+        weight.normal_(0.0, 0.5, generator=generator)
+    rows, messages = (torch.randn(shape, generator=generator).double() for shape in ((4, 6), (4, 70, 5)))
+    mask = torch.rand(4, 70, generator=generator) < 0.5
+    mask[0] = False
+    torch.testing.assert_close(
+        network._forward_with_many(rows, messages, mask), network(rows, messages, mask)
+    )

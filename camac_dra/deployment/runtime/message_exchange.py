@@ -77,7 +77,9 @@ class MessageExchange:
         sent = np.minimum(step - self._delay, newest)  # (n, M) send step of the message used now
         mask = (self._senders >= 0) & (sent >= inputs.episode_start)
         slots = np.maximum(len(self._history) - 1 - (newest - sent), 0)
-        messages = np.where(mask[..., None], self._history[slots, self._senders], 0)  # (n, M, C)
+        rows = self._history.reshape(-1, self._history.shape[2])  # one index is much faster than two
+        messages = rows.take(slots * len(self._newest) + self._senders, axis=0)  # (n, M, C)
+        messages[~mask] = 0.0
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())
         size = self._listeners * outgoing[0].nbytes
         cost = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
