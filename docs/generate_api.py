@@ -19,7 +19,7 @@ PAGES = {
     "models": ("models", "models.heuristics"),
     "training": ("training",),
     "rllib": ("rllib",),
-    "coordination": ("coordination", "coordination.agreement"),
+    "coordination": ("coordination", "coordination.agreement", "deployment"),
     "plants": ("deployment.plants", "deployment.plants.kubernetes", "apps.shop.running_shop"),
     "planning": ("apps.planning", "tables"),
     "scheduling": ("apps.shop.scheduling",),

@@ -218,7 +218,9 @@ def trained(resolver, path):
 
 def test_evaluate_uses_the_resolver_of_the_training(tmp_path, caplog):
     expected = trained(ByWeight(), tmp_path / "checkpoint")
-    assert not caplog.messages
+    assert caplog.messages == [
+        f"environment.mechanism: only the class {HERE}.ByWeight is saved, without its changed calls"
+    ]
     assert expected != pytest.approx(trained("proportional", tmp_path / "other"))
     options = ["--episodes", "1", "--trust", "--quiet", "--json", str(tmp_path / "result.json")]
     assert main(["evaluate", "--checkpoint", str(tmp_path / "checkpoint"), *options]) == 0

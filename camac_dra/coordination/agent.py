@@ -29,6 +29,7 @@ from camac_dra.utils.errors import (
     check_integer,
     check_one_of,
 )
+from camac_dra.utils.imports import exit_as_error
 
 STATE_UPDATE = "state_update"
 """The `type` of a message whose `data` is the sender's state."""
@@ -347,10 +348,12 @@ class Agent:
 
     def _deliver(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], None]) -> None:
         self._sender = envelope.sender
+        is_deployed = isinstance(self.env, DeployedEnvironment)  # a deployment reports errors itself
         try:
-            receive(envelope.message, envelope.sender)
+            with exit_as_error() if is_deployed else contextlib.nullcontext():
+                receive(envelope.message, envelope.sender)
         except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
-            if not (self._counts["rejected"] or isinstance(self.env, DeployedEnvironment)):
+            if not (self._counts["rejected"] or is_deployed):
                 _log.warning("%s: receive_message raised, so the message is dead", self.id, exc_info=True)
             self._counts["rejected"] += 1
             self.bus.reject(envelope, f"{type(error).__name__}: {error}")

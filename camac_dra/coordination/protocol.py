@@ -27,7 +27,7 @@ from camac_dra.utils.config.validation import validated, warn_once
 from camac_dra.utils.customisation import accepts, overridden_methods
 from camac_dra.utils.errors import AllocationError, ProtocolError, check_instance, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.resolver import describe_idle_mechanism
+from camac_dra.utils.schema.resolver import describe_unused_mechanism
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)
@@ -83,7 +83,8 @@ class Protocol:
                 one at a time. Those that have not been asked when the time runs out request their fair share.
                 A model that is already running is not interrupted.
             resolver: a `ConflictResolver`, or any strategy of one. It decides who gives way, in place of the
-                objective. With None, `resolve_conflicts` uses `weighted_random`.
+                objective, once the strategy has gathered the requests. With None, `resolve_conflicts`
+                uses `weighted_random`.
             scheduler: the order in which agents act; None uses `simultaneous`.
 
         Raises:
@@ -160,8 +161,8 @@ class Protocol:
         settings = self._current_settings(env)
         self._agreement = agreement_among(indices, settings, core.constraints, core.topology)
         self._team = team
-        self._prepared_for = self._setup(team)
-        self._warn_of_idle_choices(env)
+        self._prepared_for = self._cache_key(team)
+        self._warn_of_unused_choices(env)
 
     def _current_settings(self, env: Environment) -> CoordinationConfig:
         settings = self._settings
@@ -174,13 +175,13 @@ class Protocol:
         warn_once(f"strategy: {self.strategy!r} is unknown, so coordinate() uses {settings.protocol!r}")
         return settings
 
-    def _setup(self, team: list[Agent]) -> tuple[Any, ...]:
+    def _cache_key(self, team: list[Agent]) -> tuple[Any, ...]:
         topology = team[0].env.topology
         return team, self.strategy, topology, topology.version
 
-    def _warn_of_idle_choices(self, env: Environment) -> None:
+    def _warn_of_unused_choices(self, env: Environment) -> None:
         config = env.core.config
-        if not config.has_auctions and (reason := describe_idle_mechanism(config.mechanism)):
+        if not config.has_auctions and (reason := describe_unused_mechanism(config.mechanism)):
             warn_once(f"environment.mechanism: {reason}. A Protocol takes it as its argument 'resolver'")
         if self._has_resolver and self._has_objective:
             warn_once("objective: has no effect in a Protocol with a resolver, which decides who gives way")
@@ -227,7 +228,7 @@ class Protocol:
             return {**{name: {} for name in empty}, **costs, "faults": {}}
         start = time.monotonic()
         seconds = self._settings.message_timeout
-        if self._setup(agents) != self._prepared_for:
+        if self._cache_key(agents) != self._prepared_for:
             self._initiate_for(agents)
         env = self._team[0].env
         self._poll_messages(start + _POLL_FRACTION * seconds)
@@ -357,7 +358,7 @@ class _ThroughProtocol(ConflictResolver):
         self._protocol = protocol
 
     def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
-        with self._protocol.resolver._dividing({conflicts[0][1]: self.capacity_for(conflicts)}, None):
+        with self._protocol.resolver._with_capacity({conflicts[0][1]: self.capacity_for(conflicts)}, None):
             return self._protocol.resolve_conflicts(conflicts)
 
 

@@ -131,7 +131,7 @@ class BaseModel(nn.Module, ABC):
         if policy is not None:
             warn_once(f"{path}: policy {policy!r} has no effect, since this file holds a single model")
         content = read_model_file(path)
-        if not describes(content, self):
+        if not matches_saved_model(content, self):
             raise CheckpointError(
                 f"{path}: was saved from a different model. The file contains {content['class']} with "
                 f"{content['config']}, but this model is {class_path(type(self))} with {self.get_config()}"
@@ -194,7 +194,7 @@ def class_path(model_class: type[BaseModel]) -> str:
     return f"{model_class.__module__}.{model_class.__qualname__}"
 
 
-def describes(saved: Any, model: BaseModel) -> bool:
+def matches_saved_model(saved: Any, model: BaseModel) -> bool:
     """Return whether the ``class`` and ``config`` in ``saved`` are the model's, hyperparameters aside."""
     if not (isinstance(saved, dict) and isinstance(saved.get("config"), dict)):
         return False

@@ -16,7 +16,7 @@ from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.base import BaseModel, class_path, describes
+from camac_dra.models.base import BaseModel, class_path, matches_saved_model
 from camac_dra.models.checkpoints import Checkpoint, read_checkpoint, reporting_corruption, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
@@ -126,9 +126,9 @@ class Trainer:
         self._move_to(device)
         self._algorithm: ArrayAlgorithm | None = None  # kept between calls of train_episode
         self._stop: Any = lambda: None
-        self._core = env.core  # the core that the configuration describes
+        self._core = env.core  # the core that the configuration matches_saved_model
         self._sequential = False  # whether to step ``env`` itself instead of a vector environment
-        # What the user's attributes held at the last look, to detect assignments
+        # What the user's attributes held when last checked, to detect assignments
         self._model, self._parameters = model, list(model.parameters())
         self._config, self._stepped = self.config, (env, env.core)
         self._model_rate = getattr(model, "learning_rate", None)
@@ -508,7 +508,7 @@ class Trainer:
         if differing := checkpoint.team.differences(self._learner.team):
             raise CheckpointError(f"{path}: belongs to another environment: {'; '.join(differing.values())}")
         state = checkpoint.state
-        if not describes(state.get("model"), self.model):
+        if not matches_saved_model(state.get("model"), self.model):
             raise CheckpointError(
                 f"{path}: the checkpoint belongs to another model. The saved model is {state.get('model')}, "
                 f"but this Trainer's model is {self._model_description()}"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from camac_dra.utils.config.validation import warn_once
 
@@ -33,7 +33,7 @@ def accepts(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> b
 class Fixed(Generic[Value]):
     """An attribute that only the constructor sets. Assigning another value later causes a warning.
 
-    The value is stored nonetheless, as released programs may rely on reading it. Reading costs nothing extra.
+    The value is stored nonetheless, as released programs may rely on reading it.
     """
 
     def __init__(self, remedy: str) -> None:
@@ -51,9 +51,13 @@ class Fixed(Generic[Value]):
             )
         vars(instance)[self._name] = value
 
-    if TYPE_CHECKING:
-
-        def __get__(self, instance: object, owner: type | None = None) -> Value: ...
+    def __get__(self, instance: object, owner: type | None = None) -> Value:
+        try:
+            return self if instance is None else instance.__dict__[self._name]  # type: ignore[return-value]
+        except KeyError:
+            raise AttributeError(
+                f"{type(instance).__name__!r} object has no attribute {self._name!r}"
+            ) from None
 
 
 def same_objects(first: Iterable[object], second: Iterable[object]) -> bool:

@@ -17,6 +17,7 @@ import pytest
 import torch
 
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import Fixed
 from tests.customisations.table import Reached, Row, Subject, members
 
 PACKAGES = [
@@ -96,3 +97,10 @@ class Example:
 
 def test_introspection_finds_methods_attributes_and_arguments() -> None:
     assert members(Example) == {"limit", "size", "__init__(size)", "grow", "grow(amount)", "grow(twice)"}
+
+
+def test_fixed_attribute_is_missing_until_it_is_set() -> None:
+    instance = type("Custom", (), {"size": Fixed("Create another")})()
+    assert getattr(instance, "size", None) is None
+    instance.size = 3
+    assert instance.size == 3

@@ -17,7 +17,8 @@ from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.deployment.runtime import loop
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.fleet import Fleet
-from camac_dra.deployment.runtime.user_agents import host
+from camac_dra.deployment.runtime.user_agents import host, output
+from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
 from camac_dra.deployment.runtime.user_agents.deployment import UserAgentDeployment
 
 
@@ -71,25 +72,43 @@ def read_events(folder):
 
 
 class ThreadFleet(Fleet):
-    """Runs the hosts in this process. Those in ``paused`` are busy, and get no decisions."""
+    """Runs the hosts in this process.
+
+    Those in ``paused`` get no decisions. Those in ``slow`` decide, but answer only when they leave that set.
+    """
 
     def __init__(self, specs, bus, *arguments):
         super().__init__([], bus, 0.0, 0.0)
-        with mock.patch.object(host, "LogCollector", return_value=SimpleNamespace(take=list)):
-            self.hosts = [spec.host(deepcopy(spec), bus) for spec in specs]
-        self.paused = set()
+        self._specs = specs
+        self.hosts = [self._build(spec) for spec in specs]
+        self.paused, self.slow = set(), set()
+        self._unsent = {}
         self.talks = getattr(specs[0].policy, "audience", "nobody") != "nobody"
         self.talks |= specs[0].coordination.protocol in ("distributed_consensus", "gossip")
+
+    def _build(self, spec):
+        with mock.patch.object(output, "LogCollector", return_value=SimpleNamespace(take=list)):
+            return spec.host(deepcopy(spec), self._bus)
 
     def __len__(self):
         return len(self.hosts)
 
     @property
     def idle(self):
-        return [index for index in range(len(self)) if index not in self.paused]
+        return [index for index in range(len(self)) if index not in {*self.paused, *self._unsent}]
 
     def supervise(self):
-        pass
+        for index in self._unsent.keys() - self.slow:
+            self.on_answer(index, self._unsent.pop(index))
+
+    def kill(self, index):
+        """Replace a host at once. An answer that it has not sent is lost."""
+        self._unsent.pop(index, None)
+        client = self._bus._client
+        for name in (self.hosts[index]._mailbox, mailbox_of(index)):
+            client.drop_inbox(client.inbox(name), "killed")
+        self.on_loss(index)
+        self.hosts[index] = self._build(self._specs[index])
 
     def request_decisions(self, inputs, seconds):
         def decide(index):
@@ -97,11 +116,11 @@ class ThreadFleet(Fleet):
             return pickle.loads(dumps(answer, portable=True))
 
         # Threads cannot each redirect the output, and only hosts that wait for each other need them.
-        with ThreadPoolExecutor(len(self)) as threads, mock.patch("sys.stdout"):
+        with ThreadPoolExecutor(len(self)) as threads, mock.patch("sys.stdout"), mock.patch("sys.stderr"):
             answers = dict(zip(inputs, (threads.map if self.talks else map)(decide, inputs), strict=True))
-        for index, answer in answers.items():
-            self.on_answer(index, answer)
-        return answers
+        self._unsent |= answers
+        self.supervise()
+        return {index: answer for index, answer in answers.items() if index not in self.slow}
 
     def call_idle(self, method, seconds):
         for index in self.idle:

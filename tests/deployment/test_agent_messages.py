@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import pickle
 import random
+import sys
 from collections import Counter
 from unittest.mock import Mock, call
 
+import numpy as np
 import pytest
 
 from camac_dra.coordination import Agent, MessageBus
@@ -86,13 +88,14 @@ def test_partition_holds_messages_back_until_it_heals():
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_random_pauses_and_partitions_lose_and_double_nothing(seed):
+def test_random_pauses_late_answers_and_partitions_lose_and_double_nothing(seed):
     rng = random.Random(seed)
     with local_deployment(Numbering, make_config()) as deployment:
         agents = agents_of(deployment)
         for step in range(60):
             is_calm = step == 59
             deployment.fleet.paused = set() if is_calm else set(rng.sample(range(4), rng.randrange(3)))
+            deployment.fleet.slow = set() if step >= 58 else set(rng.sample(range(4), rng.randrange(3)))
             deployment._cut = frozenset(() if is_calm else rng.sample(sorted(agents), rng.randrange(3)))
             deployment.step()
         for agent in agents.values():
@@ -100,6 +103,70 @@ def test_random_pauses_and_partitions_lose_and_double_nothing(seed):
                 numbers = [number for _, number in received(agent, sender)]
                 assert numbers == list(range(agents[sender].number - 1))
         assert counts_of(deployment)["waiting"] == 8
+
+
+def test_batch_of_an_unanswered_decision_is_void_and_its_messages_reach_the_replacement():
+    with local_deployment(Numbering, make_config()) as deployment:
+        deployment.step()
+        deployment.fleet.slow = {0}
+        deployment.run(2)
+        deployment.fleet.slow = set()
+        deployment.fleet.kill(0)
+        deployment.run(2)
+        agents = agents_of(deployment)
+        assert received(agents["agent_1"], "agent_0") == [(1, 0), (4, 0)]  # never the old process's 1
+        assert received(agents["agent_0"], "agent_1") == [(0, 0), (0, 1), (0, 2), (1, 3)]
+        assert counts_of(deployment) == {"sent": 36, "delivered": 28, "waiting": 8}
+
+
+def test_batch_that_a_dying_process_took_before_its_senders_answer_is_resent():
+    with local_deployment(Numbering, make_config()) as deployment:
+        deployment.fleet.slow = {0}
+        deployment.step()  # process 1 decides after process 0, and so takes its batch off the bus
+        deployment.fleet.kill(1)
+        deployment.fleet.slow = set()
+        deployment.step()
+        assert received(agents_of(deployment)["agent_1"], "agent_0") == [(0, 0)]
+
+
+def test_partition_does_not_fill_the_queues_of_a_healthy_link():
+    with local_deployment(Numbering, make_config()) as deployment:
+        deployment._cut = frozenset({"agent_0"})
+        deployment.run(30)
+        assert deployment.bus.stats()["outstanding"] <= 8
+
+
+def test_exit_in_receive_message_kills_only_that_message():
+    class Quitting(Numbering):
+        def receive_message(self, message, sender_id):
+            if sender_id == "agent_0":
+                sys.exit(1)
+
+    with local_deployment(Quitting, make_config()) as deployment:
+        deployment.run(2)
+        assert counts_of(deployment).items() >= {("delivered", 6), ("dead", 2)}
+
+
+@pytest.mark.parametrize(("limit", "dead"), [(1, 0), (None, 8)])
+def test_override_of_poll_is_called_until_it_reads_nothing(limit, dead):
+    class Polling(Numbering):
+        def poll(self):
+            return super().poll(max_messages=limit) if limit else 0
+
+    with local_deployment(Polling, make_config()) as deployment:
+        assert deployment.run(2).agent_messages.dead == dead
+        assert any("poll left messages unread" in problem for problem in deployment.problems) == bool(dead)
+
+
+def test_states_above_the_buses_limit_cause_a_warning_and_no_fallback(caplog):
+    class Large(Numbering):
+        def share_state(self):
+            self.state = np.zeros(5 * 2**20, np.float32)
+            super().share_state()
+
+    with local_deployment(Large, make_config(), per_actor=2) as deployment:
+        assert deployment.run(2).agent_messages.delivered == 8
+    assert "Lower --agents_per_actor" in caplog.text
 
 
 def test_message_that_raises_is_dead_and_its_recipient_falls_back(caplog):
@@ -170,11 +237,11 @@ def test_batch_of_a_slow_sender_is_kept_until_its_receipt_and_void_if_the_sender
 def test_batch_of_a_dead_sender_is_resent_until_the_bus_accepts_it():
     ledger = ledger_with_a_batch()
     send = Mock(side_effect=[False, True])
-    ledger.resend_orphans(send)
+    ledger.resend(send)
     send.assert_not_called()
     ledger.note_loss(0)
     for _ in range(3):
-        ledger.resend_orphans(send)
+        ledger.resend(send)
     assert send.call_args_list == [call(FIRST, 1, b"two messages")] * 2
 
 

@@ -164,11 +164,13 @@ def test_agents_see_new_episodes_and_are_closed_at_the_end(capsys):
     class Closing(Greedy):
         def close(self):
             print(f"{self.id} saw {self.env.episodes_begun} episodes")
+            assert not self.send_message("agent_0", {})
             super().close()
 
     with local_deployment(Closing, make_config()) as deployment:
         deployment.run(STEPS)
     assert capsys.readouterr().out.splitlines() == [f"agent_{n} saw 2 episodes" for n in range(4)]
+    assert not deployment.problems
 
 
 @pytest.mark.parametrize("protocol", ["none", "centralized", "gossip"])
@@ -219,9 +221,22 @@ def test_agent_that_never_decides_is_an_error_with_a_reason(act, message):
     with local_deployment(failing, make_config(), per_actor=4) as deployment:
         deployment.run(2)
         (reason,) = deployment.problems
-        with pytest.raises(AgentError, match="no decision was Failing's own"):
+        with pytest.raises(AgentError, match="Failing never returned a valid action"):
             deployment.check_agents_decided()
     assert message in reason
+
+
+def test_errors_in_a_library_are_told_apart_by_the_users_line():
+    class Stacking(Agent):
+        def act(self, observation):
+            if self.id == "agent_0":
+                return np.stack([])
+            return np.stack(())
+
+    with local_deployment(Stacking, make_config()) as deployment:
+        deployment.step()
+    assert sorted(deployment.problems.values()) == [1, 3]
+    assert all("test_user_agents.py, line" in problem for problem in deployment.problems)
 
 
 def test_constructor_must_keep_the_deployments_bus_and_call_the_base_class():
@@ -266,7 +281,7 @@ def test_unsuitable_class_is_refused_before_ray_starts(agent, message):
             "--agent: cannot be used with environment.factory",
         ),
         ("--config order_book --plant http://127.0.0.1:9/", "--agent: cannot be used with a running shop"),
-        ("--plant slurm:", "--agent: "),
+        ("--plant slurm:", "--agent: does not apply"),
     ],
 )
 def test_impossible_combination_is_refused(options, message, capsys, tmp_path, monkeypatch):

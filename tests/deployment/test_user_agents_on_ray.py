@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import sys
 from collections import defaultdict
 from functools import partial
 from unittest import mock
@@ -55,7 +56,7 @@ def test_command_fails_if_no_decision_was_the_agents_own(capsys, caplog):
     output = capsys.readouterr()
     assert "Fallbacks:   30 error" in output.out
     assert "(30 times)" in output.out
-    assert "no decision was Broken's own" in output.err
+    assert "Broken never returned a valid action" in output.err
     assert caplog.text.count("Traceback") == 1
 
 
@@ -66,7 +67,10 @@ def test_function_takes_a_local_class_with_a_plant_in_shadow_mode_and_shows_its_
 
         def act(self, observation):
             if self.id == "agent_0":
-                logging.getLogger("mine").warning("knows %d states", len(self.neighbor_states))
+                logging.getLogger("mine").warning(
+                    "knows %d states", len(self.neighbor_states), extra={"agent": self}
+                )
+                print("to stderr", file=sys.stderr)
                 self.send_message("agent_3", {"from": self.id})
             return 9
 
@@ -75,8 +79,10 @@ def test_function_takes_a_local_class_with_a_plant_in_shadow_mode_and_shows_its_
     deployed = deploy_agent(
         Talking, overrides=overrides, steps=3, agents_per_actor=2, plant=plant, shadow=True
     )
-    assert capsys.readouterr().out == "agent_3 heard agent_0\n" * 2
-    assert caplog.messages == ["knows 0 states", "knows 2 states", "knows 2 states"]
+    output = capsys.readouterr()
+    assert (output.out, output.err.count("to stderr")) == ("agent_3 heard agent_0\n" * 2, 3)
+    logged = [record.getMessage() for record in caplog.records if record.name == "mine"]
+    assert logged == ["knows 0 states", "knows 2 states", "knows 2 states"]
     assert (deployed.summary.agent_messages.delivered, deployed.summary.fallbacks) == (2, {})
 
 
@@ -120,7 +126,7 @@ def test_interrupted_decision_sends_nothing_and_its_messages_reach_the_replaceme
     for (sender, _, recipient, _), numbers in streams(read_events(tmp_path)).items():
         by_pair[sender, recipient].append(numbers)
     assert sorted(by_pair["agent_2", "agent_1"]) == [[0, 1, 2], [2, 3, 4, 5, 6]]
-    assert sorted(by_pair["agent_0", "agent_3"]) == [[0], [0, 1, 2]]  # not 3, which it sent before the crash
+    assert sorted(by_pair["agent_0", "agent_3"]) == [[0], [0, 1, 2]]  # the old process died before its 3 left
     assert sorted(by_pair["agent_0", "agent_1"]) == [[0], [0, 1, 2], [2]]  # from the same process
     assert (counts.dead, counts.waiting) == (0, 8)
 

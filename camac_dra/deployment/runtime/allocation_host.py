@@ -110,7 +110,7 @@ class AgentHost(Host):
             self._sync.tick(self._decisions)
         self._decisions += 1
         with self._only_for(state.present):
-            intended, message_cost = self._intend(inputs, started)
+            intended, message_cost = self._compute_requests(inputs, started)
         intended[~state.present] = 0.0
         if self._negotiator is None:
             return AgentAnswer(state.step, intended, message_cost)
@@ -160,7 +160,9 @@ class AgentHost(Host):
         among_all[0, self.agent_indices] = present
         return self._policy.only_for(among_all)
 
-    def _intend(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
+    def _compute_requests(
+        self, inputs: DecisionInputs, started: float
+    ) -> tuple[np.ndarray, CommunicationCost]:
         """Return the agents' requests (n, R) or bids (n, P, R), and the cost of their learned messages."""
         state: PlantState = inputs.state
         actions, _, cost = self._act(self._observations(state), inputs, started)

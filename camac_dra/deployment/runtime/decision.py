@@ -75,6 +75,12 @@ class Decision:
     prices: np.ndarray | float = np.nan  # (N or 1, R) premium over the tariff, in mean weights; or NaN
 
 
+def fallback_requests(state: PlantState, prices: int | None) -> np.ndarray:
+    """Return the agents' fair shares as requests (N, R), or as bids (N, P, R) at that many ``prices``."""
+    requests = np.minimum(state.askable, state.fair_share)
+    return requests if prices is None else np.repeat(requests[:, None], prices, axis=1)
+
+
 def merge_answers(
     state: PlantState,
     members: Sequence[np.ndarray],
@@ -111,10 +117,9 @@ def merge_answers(
         coordinate: a central coordinator, applied to all requests (N, R); None if there is none.
         prices: the number of price levels P, if the coordinator receives bids (N, P, R).
     """
-    fallback = np.minimum(state.askable, state.fair_share)  # (N, R)
+    fallback = fallback_requests(state, prices)
     max_requests = state.askable  # (N, R)
     if prices is not None:
-        fallback = np.repeat(fallback[:, None], prices, axis=1)  # (N, P, R)
         max_requests = np.repeat(max_requests[:, None], prices, axis=1)  # (N, P, R)
     decision = _accept_answers(state, members, answers, dead, fallback)
     sources = decision.sources

@@ -157,17 +157,9 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
         omitted = omitted_tags(task.curves(), shadow=request.options.shadow)
         report = Reporter(say, steps, learning, writer, omitted)
+        outputs = {"report": report, "say": say, "folder": folder, "learning": learning}
         deployment = stack.enter_context(
-            start(
-                plant,
-                policy,
-                config.coordination,
-                request.options,
-                report=report,
-                say=say,
-                folder=folder,
-                learning=learning,
-            )
+            start(plant, policy, config.coordination, request.options, **outputs)
         )
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
         grants: list[np.ndarray] = []

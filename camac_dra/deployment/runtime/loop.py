@@ -27,7 +27,7 @@ from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STARTUP_SECONDS = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
 _AGENTS_TIME_SHARE = 0.8  # of the message timeout; the rest lets the answers arrive in time
-_UNACKNOWLEDGED_DECISIONS = 1000  # room in a queue for delivered batches, which are acknowledged later
+_SPARE_BATCHES = 1000  # room in a queue for batches whose acknowledgement is still on its way
 
 _log = logging.getLogger(__name__)
 
@@ -115,8 +115,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             mailboxes = {agents[agent]: agents[members[0]] for members in self._members for agent in members}
             shared = (environment, coordination, policy, mailboxes, options.chaos)
             specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
-        # A queue of the bus serves all the agents of a process.
-        self._start(specs, coordination.max_queue_size * len(agents) + _UNACKNOWLEDGED_DECISIONS, say)
+        # The queues carry batches of a user's messages, which may hold only one message each.
+        self._start(specs, coordination.max_queue_size * len(agents) + _SPARE_BATCHES, say)
         self._started = time.monotonic()
         self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)
 

@@ -26,7 +26,7 @@ class MessageCounts:
     delivered: int
     dead: int
     waiting: int  # for the next decision, or for a process that is dead or busy
-    late: int  # those that missed a decision of their recipient
+    late: int  # those that were due in a decision, but were not there
 
 
 @dataclass(frozen=True)

@@ -192,7 +192,10 @@ class Environment:
 
     @topology.setter
     def topology(self, topology: Topology) -> None:
-        self.core.topology = topology
+        if hasattr(self, "core"):
+            self.core.topology = topology
+        else:
+            warn_once(f"{type(self).__name__} assigns topology before super().__init__(), which replaces it")
 
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.

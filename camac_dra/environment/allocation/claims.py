@@ -90,7 +90,7 @@ class _ClaimFunction:
             for agent in agents.tolist()
             if requests[agent, resource] > 0.0
         ]
-        with self._resolver._dividing(dict(zip(resource_ids, capacity.tolist(), strict=True)), rng):
+        with self._resolver._with_capacity(dict(zip(resource_ids, capacity.tolist(), strict=True)), rng):
             granted = self._resolver.resolve_all(claims) if claims else {}
         members = [agent_ids[agent] for agent in agents.tolist()]
         grants = np.full((len(agents), len(capacity)), np.inf)

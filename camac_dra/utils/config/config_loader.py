@@ -35,7 +35,7 @@ from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
 from camac_dra.utils.schema.python_values import stored_parts
-from camac_dra.utils.schema.resolver import storable_form
+from camac_dra.utils.schema.resolver import Resolver, changed_options, storable_form
 from camac_dra.utils.schema.scenarios import dynamics_section
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
@@ -333,7 +333,12 @@ def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str,
     for section, name in FUNCTIONS:
         function = data.get(section, {}).get(name)
         if callable(function):
-            data[section][name] = import_path(function)
+            data[section][name] = path = import_path(function)
+            if isinstance(function, Resolver) and not path.startswith(UNIMPORTABLE):
+                for option in changed_options(function):
+                    warn_once(
+                        f"environment.mechanism: only the class {path} is saved, without its changed {option}"
+                    )
     check_storable(data, "")
     return data
 

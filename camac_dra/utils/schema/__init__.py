@@ -39,7 +39,7 @@ from camac_dra.utils.schema.model import (
     required_settings,
 )
 from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
-from camac_dra.utils.schema.resolver import describe_idle_mechanism
+from camac_dra.utils.schema.resolver import describe_unused_mechanism
 from camac_dra.utils.schema.training import TrainingConfig
 
 
@@ -192,12 +192,12 @@ class Config(Section):
                 self._set(path, self.default_at(path))
         if built_in:
             self._apply_protocol_defaults()
-            ignored |= self._idle_mechanism()
+            ignored |= self._unused_mechanism()
         return {path: reason for path, reason in ignored.items() if path not in derived}
 
-    def _idle_mechanism(self) -> dict[str, str]:
-        """Return the reason, by path, if a protocol leaves the mechanism idle. Fallbacks may still use it."""
-        reason = describe_idle_mechanism(self.environment.mechanism)
+    def _unused_mechanism(self) -> dict[str, str]:
+        """Return the reason, by path, if a protocol leaves the mechanism unused. It is not reset."""
+        reason = describe_unused_mechanism(self.environment.mechanism)
         if reason is None or self.agreement is None or self.environment.has_auctions:
             return {}
         is_alias = self.coordination.conflict_resolver is not None

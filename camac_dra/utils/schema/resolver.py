@@ -19,7 +19,7 @@ Conflict = tuple[str, str, float, float]
 
 # These also change requests that fit the capacity, or change nothing by default.
 _MECHANISMS_WITH_AGREEMENT = ("proportional", "whole", "highest_bid")
-_SUPPLIED_BY_ENVIRONMENT = ("_capacity", "_rng")
+_NO_OPTIONS = {"_capacity", "_rng", "_has_default_options"}  # an environment supplies the first two
 
 
 class Resolver(ABC):
@@ -38,7 +38,9 @@ class Resolver(ABC):
         """Return the strategy if that alone decides, and otherwise this object."""
 
     @contextmanager
-    def _dividing(self, capacity: Mapping[str, float], rng: np.random.Generator | None) -> Iterator[None]:
+    def _with_capacity(
+        self, capacity: Mapping[str, float], rng: np.random.Generator | None
+    ) -> Iterator[None]:
         """Divide an environment's ``capacity`` within the block, and draw from ``rng`` if there is one."""
         before = self._capacity, self._rng
         self._capacity, self._rng = capacity, rng or self._rng
@@ -48,17 +50,19 @@ class Resolver(ABC):
             self._capacity, self._rng = before
 
     @cached_property
-    def _equals_its_class(self) -> bool:
+    def _has_default_options(self) -> bool:
         """Whether its class, called without arguments, gives this resolver as it was when first used."""
-        try:
-            return _pickled_options(type(self)()) == _pickled_options(self)
-        except Exception:  # noqa: BLE001 - a user's constructor or attribute may raise anything
-            return False
+        return not changed_options(self)
 
 
-def _pickled_options(resolver: Resolver) -> list[tuple[str, bytes]]:
-    options = sorted(vars(resolver).keys() - _SUPPLIED_BY_ENVIRONMENT)
-    return [(name, pickle.dumps(vars(resolver)[name])) for name in options]
+def changed_options(resolver: Resolver) -> list[str]:
+    """Return the attributes in which a resolver differs from a new one of its class."""
+    try:
+        new, own = vars(type(resolver)()), vars(resolver)
+        names = sorted((new.keys() | own.keys()) - _NO_OPTIONS)
+        return [name for name in names if pickle.dumps(new.get(name)) != pickle.dumps(own.get(name))]
+    except Exception:  # noqa: BLE001 - a user's constructor or attribute may raise anything
+        return ["its arguments"]
 
 
 def as_mechanism(resolver: Any) -> Any:
@@ -81,16 +85,16 @@ def as_mechanism(resolver: Any) -> Any:
         return resolver
     mechanism = resolver._as_mechanism()
     if mechanism is resolver:
-        _ = resolver._equals_its_class  # before its calls change its attributes
+        _ = resolver._has_default_options  # before its calls can change counters and the like
     return mechanism
 
 
 def storable_form(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the class of a `Resolver` that its class can rebuild, and anything else unchanged."""
-    return type(function) if isinstance(function, Resolver) and function._equals_its_class else function
+    return type(function) if isinstance(function, Resolver) and function._has_default_options else function
 
 
-def describe_idle_mechanism(mechanism: Any) -> str | None:
+def describe_unused_mechanism(mechanism: Any) -> str | None:
     """Return a warning if the agents' agreement leaves ``mechanism`` no conflict to resolve."""
     if mechanism in _MECHANISMS_WITH_AGREEMENT:
         return None

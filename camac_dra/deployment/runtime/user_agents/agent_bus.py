@@ -68,7 +68,7 @@ class AgentBus(MessageBus):
             raise BusArgumentError(f"bus.register: takes no options here, because {_BY_DEPLOYMENT}")
 
     def unregister(self, agent_id: str) -> None:
-        """Let all further messages to this agent be dead."""
+        """Dead-letter all further messages to this agent."""
         self._check_own(agent_id)
         self.is_closed = True
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pickle
 import time
-from collections import Counter, defaultdict, deque
+from collections import Counter, defaultdict
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from camac_dra.coordination.bus.outbox import MAX_MESSAGE_BYTES
 from camac_dra.coordination.message_bus import MessageBus
@@ -40,11 +40,10 @@ def send_batch(bus: MessageBus, key: BatchId, receiver: int, data: bytes) -> boo
 class BatchExchange:
     """Collects the messages of one process's agents, and fetches those that are due to them.
 
-    A batch is acknowledged only after the main process has recorded its delivery. Until then, its sender
-    keeps it for a replacement of this process. Not thread-safe.
+    Not thread-safe.
 
     Attributes:
-        receipt: that of the current decision.
+        receipt: the current decision's receipt.
     """
 
     def __init__(self, bus: MessageBus, process: int, process_of: Mapping[str, int], max_queued: int) -> None:
@@ -54,15 +53,13 @@ class BatchExchange:
         self._process_of = process_of
         self._max_queued = max_queued
         self._mailbox = mailbox_of(process)
-        bus.register(self._mailbox, acknowledge="manual")
+        bus.register(self._mailbox)
         self._briefing = Briefing(0)
         self.receipt = Receipt()
         self._outgoing: defaultdict[int, list[tuple[str, str, bytes]]] = defaultdict(list)  # by process
         self._bytes: Counter[int] = Counter()  # of these
         self._queued: Counter[str] = Counter()  # their recipients
         self._arrived: dict[BatchId, bytes] = {}
-        # The bus's offsets after each read, and the batches that the read returned.
-        self._unacknowledged: deque[tuple[dict[str, Any], list[BatchId]]] = deque()
 
     def add(self, message: Message) -> bool:
         """Queue a message for `send`, unless its recipient's queue or its batch is full."""
@@ -84,7 +81,7 @@ class BatchExchange:
         self._read(0.0)
         while briefing.due - self._arrived.keys() and (seconds := deadline - time.monotonic()) > 0.0:
             self._read(seconds)
-        self._release_settled()
+        self._drop_settled()
         messages: list[Message] = []
         stalled = set()  # senders whose later batches must not overtake a missing one
         for key in sorted(briefing.due):
@@ -115,20 +112,17 @@ class BatchExchange:
     def _read(self, seconds: float) -> None:
         envelopes = self._bus.receive_envelopes(self._mailbox, timeout=seconds)
         batches = {BatchId(*each.message["id"]): each.message["data"] for each in envelopes}
-        if batches:
-            self._arrived = batches | self._arrived  # a dead sender's batch may arrive twice
-            self._unacknowledged.append((self._bus.marks(self._mailbox), list(batches)))
+        self._arrived = batches | self._arrived  # a batch that the main process resent may arrive twice
 
-    def _release_settled(self) -> None:
-        """Drop and acknowledge the batches that were delivered, are dead, or were never reported."""
+    def _drop_settled(self) -> None:
+        """Drop the batches that were delivered, are dead, or belong to an interrupted decision."""
         briefing = self._briefing
         self._arrived = {
-            key: messages
-            for key, messages in self._arrived.items()
+            key: data
+            for key, data in self._arrived.items()
             if key.decision >= briefing.decision or key in briefing.due or key in briefing.deferred
         }
-        offsets = None
-        while self._unacknowledged and self._arrived.keys().isdisjoint(self._unacknowledged[0][1]):
-            offsets, _ = self._unacknowledged.popleft()
-        if offsets is not None:
-            self._bus.acknowledge(self._mailbox, offsets)
+
+    def close(self) -> None:
+        """Accept no further messages, since no decision follows."""
+        self._max_queued = 0

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import inspect
 import logging
-import sys
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -21,12 +20,11 @@ from camac_dra.deployment.runtime.telemetry import Summary
 from camac_dra.deployment.runtime.user_agents.batches import send_batch
 from camac_dra.deployment.runtime.user_agents.host import AgentSpec, UserAgentHost
 from camac_dra.deployment.runtime.user_agents.message_ledger import MessageLedger
+from camac_dra.deployment.runtime.user_agents.output import OutputWriter
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.utils.config.config_loader import import_callable, import_path
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import accepts
 from camac_dra.utils.errors import AgentError, ConfigurationError
-from camac_dra.utils.log_forwarding import emit_records
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.base import shown
 
@@ -86,7 +84,7 @@ class UserAgentDeployment(Deployment):
         self._make_agent = make_agent
         super().__init__(plant, policy, coordination, options, **keywords)
         self._ledger = MessageLedger(len(self.fleet))
-        self._problems: dict[str, str] = {}  # the first text of each kind of error
+        self._output = OutputWriter(self.fleet.problems)
         self._has_asked = self._has_own_decision = False
         self.fleet.on_answer = self._on_answer
         self.fleet.on_loss = self._on_loss
@@ -121,13 +119,13 @@ class UserAgentDeployment(Deployment):
         """Raise `AgentError` if all decisions so far were fallbacks."""
         if self._has_asked and not self._has_own_decision:
             raise AgentError(
-                f"--agent: no decision was {_agent_type(self._make_agent).__name__}'s own, so only fallbacks "
-                "ran. The summary gives the reasons"
+                f"--agent: {_agent_type(self._make_agent).__name__} never returned a valid action in time, "
+                "so only fallbacks ran. The summary gives the reasons"
             )
 
     def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:
         cut = {index for index, agents in enumerate(self._members) if self._agents[agents[0]] in self._cut}
-        self._ledger.resend_orphans(partial(send_batch, self.bus))
+        self._ledger.resend(partial(send_batch, self.bus))
         briefings = self._ledger.brief(inputs.keys(), cut)
         briefed = {
             index: BriefedInputs(**vars(each), briefing=briefings[index]) for index, each in inputs.items()
@@ -136,22 +134,10 @@ class UserAgentDeployment(Deployment):
 
     def _on_loss(self, process: int) -> None:
         self._ledger.note_loss(process)
-        self._ledger.resend_orphans(partial(send_batch, self.bus))  # their receivers may be waiting already
+        self._ledger.resend(partial(send_batch, self.bus))  # their receivers may be waiting already
 
     def _on_answer(self, process: int, answer: AgentAnswer) -> None:
         assert isinstance(answer, UserAnswer)
-        if answer.step >= 0:  # not the answer to ``close_agents``
+        if answer.receipt is not None:
             self._ledger.add(process, answer.receipt)
-        sys.stdout.write(answer.printed)
-        for record in answer.records:
-            if record.name.startswith("camac_dra.") and record.levelno >= logging.WARNING:
-                warn_once(record.getMessage())  # every process has the same to say
-            else:
-                emit_records([record])
-        for kind, failure in answer.failures.items():
-            if kind not in self._problems:
-                self._problems[kind] = failure.summary
-                _log.warning(
-                    "An agent failed, and falls back: %s", f"{failure.summary}\n{failure.traceback}".strip()
-                )
-            self.fleet.problems[self._problems[kind]] += failure.count
+        self._output.write(answer.output)

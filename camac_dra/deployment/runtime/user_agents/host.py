@@ -5,10 +5,8 @@ Axes: n agents of one process, R resources, P price levels.
 
 from __future__ import annotations
 
-import io
 import math
 from collections.abc import Callable
-from contextlib import redirect_stdout
 from dataclasses import dataclass
 from typing import Any
 
@@ -21,19 +19,18 @@ from camac_dra.coordination.deployed_environment import DeployedEnvironment
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant_state import PlantState
 from camac_dra.deployment.runtime.allocation_host import AgentHost
-from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.deployment.runtime.decision import DecisionInputs, fallback_requests
 from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.user_agents.agent_bus import AgentBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange
-from camac_dra.deployment.runtime.user_agents.failures import add_failure
-from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, Failure, UserAnswer
+from camac_dra.deployment.runtime.user_agents.output import OutputRecorder
+from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
 from camac_dra.deployment.runtime.user_agents.trained_actions import TrainedActions, TrainedModel
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.utils.customisation import accepts
 from camac_dra.utils.errors import ActionError, AgentError
 from camac_dra.utils.imports import exit_as_error
-from camac_dra.utils.log_forwarding import LogCollector
 from camac_dra.utils.schema.base import shown
 
 _WAITING_TIME_SHARE = 0.75  # of a decision's time budget, for messages and states to arrive
@@ -61,9 +58,7 @@ class UserAgentHost(AgentHost):
     def __init__(self, spec: HostSpec, bus: MessageBus, agent_spec: AgentSpec) -> None:
         """Build the agents. An error in their constructor keeps the process from starting."""
         super().__init__(spec, bus)
-        self._logs = LogCollector("")
-        self._printed = io.StringIO()
-        self._failures: dict[str, Failure] = {}
+        self._output = OutputRecorder()
         processes = {mailbox: index for index, mailbox in enumerate(dict.fromkeys(spec.mailboxes.values()))}
         process_of = {name: processes[mailbox] for name, mailbox in spec.mailboxes.items()}
         process = processes[self._mailbox]
@@ -83,8 +78,11 @@ class UserAgentHost(AgentHost):
             self._reader.space,
             self._buses.__getitem__,
         )
-        with redirect_stdout(self._printed), exit_as_error():
-            self._agents = [self._build(agent_spec.make_agent, *each) for each in enumerate(self._buses)]
+        with self._output.capturing(), exit_as_error():
+            self._agents = [
+                self._build(agent_spec.make_agent, position, name)
+                for position, name in enumerate(self._buses)
+            ]
         self._has_failed = np.zeros(len(self._agents), bool)  # (n,) in this decision
 
     def _build(self, make_agent: Callable[..., Agent], position: int, name: str) -> Agent:
@@ -103,10 +101,11 @@ class UserAgentHost(AgentHost):
 
     def close_agents(self) -> UserAnswer:
         """Call each agent's `Agent.close`, and return only their errors and output."""
-        with redirect_stdout(self._printed):
+        self._batches.close()
+        with self._output.capturing():
             for position, agent in enumerate(self._agents):
                 self._guarded(position, agent.close)
-        return UserAnswer(-1, np.empty(0), **self._take_output())
+        return UserAnswer(0, np.empty(0), output=self._output.take())
 
     def _begin_episode(self) -> None:
         super()._begin_episode()
@@ -115,20 +114,11 @@ class UserAgentHost(AgentHost):
     def _answer(self, inputs: DecisionInputs, started: float) -> UserAnswer:
         answer = super()._answer(inputs, started)
         parts = vars(answer) | {"failed": self._has_failed, "receipt": self._batches.receipt}
-        return UserAnswer(**parts, **self._take_output())
+        return UserAnswer(**parts, output=self._output.take())
 
-    def _take_output(self) -> dict[str, Any]:
-        output = {
-            "failures": self._failures,
-            "printed": self._printed.getvalue(),
-            "records": self._logs.take(),
-        }
-        self._failures = {}
-        self._printed.seek(0)
-        self._printed.truncate()
-        return output
-
-    def _intend(self, inputs: DecisionInputs, started: float) -> tuple[np.ndarray, CommunicationCost]:
+    def _compute_requests(
+        self, inputs: DecisionInputs, started: float
+    ) -> tuple[np.ndarray, CommunicationCost]:
         """Deliver the agents' messages, and return their requests (n, R) or bids (n, P, R)."""
         assert isinstance(inputs, BriefedInputs)
         state: PlantState = inputs.state
@@ -136,11 +126,9 @@ class UserAgentHost(AgentHost):
         self._trained.keep_hidden_state()
         actions, heard, cost = self._act(observations, inputs, started)
         self._trained.set(observations, actions, heard)
-        intended = np.minimum(state.askable, state.fair_share)  # unless the agent decides
-        if self._bids:
-            intended = np.repeat(intended[:, None], len(PRICES), axis=1)
+        intended = fallback_requests(state, len(PRICES) if self._bids else None)  # unless the agent decides
         self._has_failed = np.zeros(len(self._agents), bool)
-        with redirect_stdout(self._printed):
+        with self._output.capturing():
             self._deliver(inputs, started + _WAITING_TIME_SHARE * inputs.seconds)
             for position in np.flatnonzero(state.present & ~self._has_failed).tolist():
                 self._guarded(position, self._take_turn, position, observations[position], state, intended)
@@ -149,25 +137,17 @@ class UserAgentHost(AgentHost):
         return intended, cost
 
     def _deliver(self, inputs: BriefedInputs, deadline: float) -> None:
-        self._states.begin(inputs.briefing, self._beyond_partition(inputs.cut), deadline)
+        self._states.begin(inputs.briefing, deadline)
         for message in self._batches.receive(inputs.briefing, deadline):
             self._buses[message.recipient].inbox.append(message)
         for position, (name, bus) in enumerate(self._buses.items()):
-            if bus.inbox and not bus.is_closed:
-                self._guarded(position, self._agents[position].poll)
+            self._guarded(position, _poll_all, self._agents[position], bus)
             for error in bus.errors:
-                add_failure(self._failures, name, error)
+                self._output.add_error(name, error)
                 self._has_failed[position] = True
             self._batches.receipt.rejected += len(bus.errors) + len(bus.inbox)
             bus.errors.clear()
             bus.inbox.clear()
-
-    def _beyond_partition(self, cut: frozenset[str]) -> frozenset[str]:
-        """Return the agents that this process cannot reach. A process is on its first agent's side."""
-        if not cut:
-            return frozenset()
-        side = self._mailbox in cut
-        return frozenset(name for name, mailbox in self._mailboxes.items() if (mailbox in cut) != side)
 
     def _take_turn(
         self, position: int, observation: np.ndarray, state: PlantState, intended: np.ndarray
@@ -176,14 +156,16 @@ class UserAgentHost(AgentHost):
         agent = self._agents[position]
         action = agent._decide_deployed(observation.copy())
         own = slice(position, position + 1)
-        optional = [None if rows is None else rows[own] for rows in (state.menu, state.pending)]
+        menu = None if state.menu is None else state.menu[own]
+        pending = None if state.pending is None else state.pending[own]
         try:
             intended[own] = self._reader.from_agent_actions(
                 self._as_row(action),
                 self.agent_indices[own],
                 state.askable[own],
                 state.fair_share[own],
-                *optional,
+                menu,
+                pending,
             )
         except (TypeError, ValueError, RuntimeError):
             space = self._reader.space
@@ -195,7 +177,9 @@ class UserAgentHost(AgentHost):
         """Return an action as a batch of one. A number stands for an array of one number, and vice versa."""
         shape = self._reader.space.shape or ()
         array = np.asarray(action)
-        return (array.reshape(shape) if array.size == 1 == math.prod(shape) else array)[None]
+        if array.size == math.prod(shape) == 1:
+            array = array.reshape(shape)
+        return array[None]
 
     def _guarded(self, position: int, function: Callable[..., Any], *arguments: Any) -> None:
         """Call a user's code; if it raises, count the error, and let the agent at ``position`` fall back."""
@@ -203,5 +187,13 @@ class UserAgentHost(AgentHost):
             with exit_as_error():
                 function(*arguments)
         except Exception as error:  # noqa: BLE001 - one agent's error must not stop the others
-            add_failure(self._failures, self._environment.agent_ids[self.agent_indices[position]], error)
+            self._output.add_error(self._environment.agent_ids[self.agent_indices[position]], error)
             self._has_failed[position] = True
+
+
+def _poll_all(agent: Agent, bus: AgentBus) -> None:
+    """Call `Agent.poll` until the agent has read its messages, since an override may read only some."""
+    while (unread := len(bus.inbox)) and not bus.is_closed:
+        agent.poll()
+        if len(bus.inbox) == unread:
+            raise AgentError(f"{type(agent).__name__}.poll left messages unread. Call super().poll() in it")

@@ -1,14 +1,14 @@
-"""The records that agent processes and the main process exchange about the agents' messages and errors."""
+"""The records that agent processes and the main process exchange about the agents' messages."""
 
 from __future__ import annotations
 
-import logging
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.user_agents.output import Output
 
 
 class BatchId(NamedTuple):
@@ -32,6 +32,7 @@ class Briefing:
     decision: int  # counts all decisions of the deployment
     due: frozenset[BatchId] = frozenset()  # to deliver now
     deferred: frozenset[BatchId] = frozenset()  # to keep: behind a partition, or not yet in a receipt
+    unreachable: frozenset[int] = frozenset()  # the processes behind a partition
     waiting: Mapping[str, int] = field(default_factory=dict)  # messages by recipient, if it cannot read now
     published: Mapping[int, int] = field(default_factory=dict)  # by process, the decision of its last states
 
@@ -48,15 +49,6 @@ class Receipt:
     has_published: bool = False  # whether any agent published its state
 
 
-@dataclass
-class Failure:
-    """An error of a user's agent, and how often its kind occurred in one decision."""
-
-    summary: str  # one line
-    traceback: str  # empty for an invalid action
-    count: int = 0
-
-
 @dataclass(frozen=True)
 class BriefedInputs(DecisionInputs):
     """The inputs of a process that runs a user's agents."""
@@ -68,7 +60,5 @@ class BriefedInputs(DecisionInputs):
 class UserAnswer(AgentAnswer):
     """The answer of a process that runs a user's agents."""
 
-    receipt: Receipt = field(default_factory=Receipt)
-    failures: Mapping[str, Failure] = field(default_factory=dict)  # by the error's type and place
-    printed: str = ""
-    records: list[logging.LogRecord] = field(default_factory=list)
+    receipt: Receipt | None = None  # None outside a decision
+    output: Output = field(default_factory=Output)

@@ -10,6 +10,8 @@ from camac_dra.coordination.agent import TOPIC
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
 from camac_dra.deployment.runtime.user_agents.receipts import Briefing
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import MessageError
 
 State = dict[str, Any]
 
@@ -28,13 +30,11 @@ class StateExchange:
         self._states: dict[int, dict[str, State]] = {process: {}}  # by process
         self._versions: dict[int, int] = {}  # by process, the decision of the last states that were asked for
         self._briefing = Briefing(0)
-        self._unreachable: frozenset[str] = frozenset()
         self._deadline = 0.0
 
-    def begin(self, briefing: Briefing, unreachable: frozenset[str], deadline: float) -> None:
-        """Begin a decision, whose reads skip ``unreachable`` agents and end by the monotonic ``deadline``."""
+    def begin(self, briefing: Briefing, deadline: float) -> None:
+        """Begin a decision, whose reads end by the monotonic ``deadline``."""
         self._briefing = briefing
-        self._unreachable = unreachable
         self._deadline = deadline
 
     def put(self, agent_id: str, state: State) -> None:
@@ -49,22 +49,30 @@ class StateExchange:
         now = self._states[self._process] = before | self._new
         self._new = {}
         value = {"before": before, "now": now}
-        self._bus.publish(mailbox_of(self._process), TOPIC, value, version=self._briefing.decision)
+        try:
+            self._bus.publish(mailbox_of(self._process), TOPIC, value, version=self._briefing.decision)
+        except MessageError:
+            warn_once(
+                "The states of one process's agents pass 8 MiB, so other processes' neighbor_states lack "
+                "them. Lower --agents_per_actor, or use smaller observations"
+            )
+            return False
         return True
 
     def get(self, agent_ids: Sequence[str]) -> list[State | None]:
         """Return each agent's latest state from before this decision, or None if none is known."""
         processes = [self._process_of.get(name, -1) for name in agent_ids]
-        reachable = {p for p, name in zip(processes, agent_ids, strict=True) if name not in self._unreachable}
-        for process in reachable - {self._process}:
+        for process in set(processes) - self._briefing.unreachable - {self._process}:
             version = self._briefing.published.get(process)
-            if version not in (None, self._versions.get(process)):
+            if version is not None and version != self._versions.get(process):
                 self._read(process, version)
         return [self._states.get(p, {}).get(name) for p, name in zip(processes, agent_ids, strict=True)]
 
-    def _read(self, process: int, version: Any) -> None:
+    def _read(self, process: int, version: int) -> None:
         self._versions[process] = version
         seconds = max(0.0, self._deadline - time.monotonic())
         (latest,) = self._bus.latest_many([(mailbox_of(process), TOPIC)], at_least=version, timeout=seconds)
         if latest is not None:
-            self._states[process] = latest[1]["now" if latest[0] < self._briefing.decision else "before"]
+            published_in, value = latest
+            is_too_new = published_in >= self._briefing.decision
+            self._states[process] = value["before"] if is_too_new else value["now"]
