@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from functools import partial
 from types import SimpleNamespace
@@ -199,12 +200,31 @@ def test_resolver_decides_a_shops_auctions(resolver):
         ),
         (lambda self, claims: {"nobody": 1.0}, "got {'nobody': 1.0}"),
         (lambda self, claims: {claims[0][0]: -1.0}, "Bad.resolve must return finite grants of 0 or more"),
-        (lambda self, claims: 1 / 0, r"Bad.resolve\(conflicts\) raised ZeroDivisionError"),
+        (
+            lambda self, claims: 1 / 0,
+            r"Bad.resolve\(conflicts\) raised ZeroDivisionError.*test_one_resolver.py, line",
+        ),
     ],
 )
 def test_faulty_subclass_is_refused_before_the_first_step(resolve, message):
     with pytest.raises(ConfigurationError, match=message):
         VectorEnvironment({**PROBLEM, "mechanism": type("Bad", (ConflictResolver,), {"resolve": resolve})})
+
+
+@pytest.mark.parametrize(
+    ("methods", "warning"),
+    [
+        ({"resolve_conflicts": lambda self, claims: {}}, "so its resolve_conflicts will not be called"),
+        (
+            {"resolve": lambda self, claims: {claims[0][0]: next(self.amounts)}},
+            "different grants for equal claims",
+        ),
+    ],
+)
+def test_misspelt_or_unrepeatable_subclass_gets_a_warning(methods, warning, caplog):
+    kind = type("Mine", (ConflictResolver,), {**methods, "amounts": itertools.count()})
+    VectorEnvironment({**PROBLEM, "mechanism": kind})
+    assert warning in caplog.text
 
 
 def trained(resolver, path):

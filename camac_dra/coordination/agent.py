@@ -117,7 +117,8 @@ class Agent:
         self.model = model
         self._seed = seed
         self._wrapped: tuple[Any, Policy] | None = None  # the model that was last used, and its policy
-        if model is not None or not overridden_methods(self, Agent, ["act"]):
+        may_lack_model = isinstance(env, DeployedEnvironment) or overridden_methods(self, Agent, ["act"])
+        if model is not None or not may_lack_model:
             self._wrapped = model, make_policy(model, env, seed)
         self.bus = _choose_bus(bus, env, agent_id)
         self._shape = env.observation_space.shape
@@ -238,6 +239,8 @@ class Agent:
         name = f"{self.agent_id}: state"
         state = check_array(name, new_state, AgentError, self._shape).astype(np.float32)
         check_each(name, state, np.isfinite(state), "finite", AgentError)
+        if not isinstance(self.state, np.ndarray):
+            warn_once(f"{type(self).__name__}.state is overwritten by each observation. Choose another name")
         self.state = state
         if self._steps % self.env.coordination.sync_interval == 0:
             with contextlib.suppress(BusClosedError):  # the agent can act without a bus
@@ -349,9 +352,11 @@ class Agent:
     def _deliver(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], None]) -> None:
         self._sender = envelope.sender
         is_deployed = isinstance(self.env, DeployedEnvironment)  # a deployment reports errors itself
+        received = self._counts["received"]
         try:
             with exit_as_error() if is_deployed else contextlib.nullcontext():
                 receive(envelope.message, envelope.sender)
+            self._counts["received"] = received + 1  # also if an override does not call the base class
         except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
             if not (self._counts["rejected"] or is_deployed):
                 _log.warning("%s: receive_message raised, so the message is dead", self.id, exc_info=True)

@@ -11,7 +11,7 @@ from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism
 from camac_dra.environment.allocation.claims import ClaimMechanism
 from camac_dra.environment.allocation.interface import load_mechanism
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import overridden_methods
+from camac_dra.utils.customisation import overridden_methods, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import AllocationError, ResourceError, check_list, check_number, check_one_of
 from camac_dra.utils.schema.resolver import Conflict, Resolver
 
@@ -144,6 +144,7 @@ class ConflictResolver(Resolver):
     def _as_mechanism(self) -> str | Callable[..., Any]:
         if overridden_methods(self, ConflictResolver, ["__call__"]):
             return self.__call__
+        warn_if_nothing_is_overridden(type(self), ConflictResolver)
         if self._capacity is not None:
             warn_once(
                 f"{type(self).__name__}: capacity applies only if you call resolve() yourself. In an "

@@ -25,6 +25,8 @@ def deploy_agent(
     steps: int | None = None,
     seed: int | None = None,
     agents_per_actor: int | None = None,
+    action_mode: str | None = None,
+    quorum: float = 0.5,
     plant: str | None = None,
     interval: float = 0.0,
     shadow: bool = False,
@@ -49,7 +51,7 @@ def deploy_agent(
     Raises:
         ConfigurationError, CheckpointError: an argument is invalid, or the combination cannot work.
         FleetError: the agents' processes fail to start, for example because the constructor raises.
-        AgentError: no decision was an agent's own.
+        AgentError: no agent ever returned a valid action in time.
         PlantError: the plant has failed for good.
         KeyboardInterrupt: Ctrl-C has stopped the deployment, after its current decision.
     """
@@ -58,11 +60,14 @@ def deploy_agent(
         settings = build_config(config, overrides)
     else:
         folder, settings = checkpoint_and_config(checkpoint, config, dict(overrides or {}), trust=trust)
-    options = Options(agents_per_actor, interval=interval, shadow=shadow, chaos=ChaosSpec.parse(chaos))
+    options = Options(
+        agents_per_actor, quorum, interval=interval, shadow=shadow, chaos=ChaosSpec.parse(chaos)
+    )
     request = Request(
         folder,
         agent=agent,
         seed=seed,
+        action_mode=action_mode,
         steps=steps,
         plant=plant,
         options=options,

@@ -21,6 +21,18 @@ def function_of(instance: Any, name: str) -> Any:
     return getattr(getattr(instance, name, None), "__func__", None)
 
 
+def warn_if_nothing_is_overridden(kind: type, base: type) -> None:
+    """Warn if a subclass defines public methods, but none of the ``base``'s, as after a misspelling."""
+    own_classes = (each for each in kind.__mro__ if each not in base.__mro__)
+    members = (member for each in own_classes for member in vars(each).items())
+    methods = [name for name, value in members if inspect.isfunction(value) and not name.startswith("_")]
+    if methods and not any(hasattr(base, name) for name in methods):
+        warn_once(
+            f"{kind.__name__} overrides no method of {base.__name__}, so its {', '.join(methods)} will not "
+            "be called. Check the spelling"
+        )
+
+
 def accepts(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> bool:
     """Return whether a function's signature allows this call."""
     try:

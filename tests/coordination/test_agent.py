@@ -288,3 +288,20 @@ def test_recurrent_policy_resets_its_hidden_state_each_episode(env, bus):
     assert first.abs().sum(dim=2).all()  # no agent has cleared another's
     assert not torch.equal(first, third)
     assert torch.equal(first, first_again)
+
+
+@pytest.mark.parametrize(
+    ("override", "expected"),
+    [
+        (lambda self, message: self.heard.append(message), {"offer": 5}),
+        (lambda self, message, sender: self.heard.append(sender), "agent_0"),
+        (lambda self, message, *, sender_id: self.heard.append(sender_id), "agent_0"),
+    ],
+)
+def test_override_of_receive_message_gets_the_message_whatever_its_signature(override, expected):
+    listener = type("Listener", (Agent,), {"receive_message": override, "heard": [], "act": lambda *_: 0})
+    with MessageBus(backend="local") as own_bus:
+        agent = listener("agent_0", Environment({}), None, bus=own_bus)
+        agent.send_message("agent_0", {"offer": 5})
+        agent.poll()
+        assert (agent.heard, agent.get_status()["received"]) == ([expected], 1)

@@ -114,12 +114,11 @@ agent.row("__init__(model)", with_model(select_action=lambda self, state, epsilo
 agent.row("__init__(model)", with_model(get_q_values=lambda self, state: -DQNAgent.get_q_values(self, state)))
 agent.row("__init__(model)", with_own_act, warns="does not call Mine.act")
 agent.override("act update_state share_state read_states poll receive_message")
-agent.override("receive_message", by=lambda self, message: Agent.receive_message(self, {}))
-agent.override("receive_message", by=lambda self, message, *, sender_id: self.messages.append(sender_id))
 agent.override("close", lambda one: repr(Agent(one.id, Environment(PROBLEM), constant(0), bus=one.bus)))
 agent.called_by_users("send_message get_status")
 agent.assign("model", constant(0))
 agent.assign("state", ONES, after_sharing)
+agent.assign("state", "idle", warns="state is overwritten by each observation")
 agent.assign("messages", lambda _: [("earlier", NOTE)])
 agent.assign("neighbor_states", lambda _: {"agent_9": ONES})
 for name, value in {"id": "other", "agent_id": "other", "env": None, "bus": None}.items():

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from functools import partial
 from types import SimpleNamespace
@@ -12,13 +13,14 @@ import torch
 
 from camac_dra.coordination import Agent, MessageBus, SimulatedPlant
 from camac_dra.deployment import deploy_agent
+from camac_dra.deployment.runtime.user_agents.deployment import load_agent_class
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import AgentError, ConfigurationError
+from camac_dra.utils.errors import AgentError, ConfigurationError, WorkerStartError
 from tests.deployment.own_agents import Broken, Greedy, Plain, agents_of, local_deployment
 from tests.deployment.small_deployments import (
     PROBLEM,
@@ -199,7 +201,7 @@ def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol,
 @pytest.mark.parametrize(
     ("act", "message"),
     [
-        (lambda self, _: None, "Failing.act must return an action in Discrete(10), got null"),
+        (lambda self, _: None, "Failing.act must return an action in Discrete(10), got None"),
         (lambda self, _: 10, "must return an action in Discrete(10), got 10"),
         (lambda self, _: 2.5, "got 2.5"),
         (lambda self, _: [1, [2]], "got [1, [2]]"),
@@ -221,7 +223,7 @@ def test_agent_that_never_decides_is_an_error_with_a_reason(act, message):
     with local_deployment(failing, make_config(), per_actor=4) as deployment:
         deployment.run(2)
         (reason,) = deployment.problems
-        with pytest.raises(AgentError, match="Failing never returned a valid action"):
+        with pytest.raises(AgentError, match=f"Failing never returned a valid action.*{re.escape(message)}"):
             deployment.check_agents_decided()
     assert message in reason
 
@@ -244,10 +246,23 @@ def test_constructor_must_keep_the_deployments_bus_and_call_the_base_class():
         def __init__(self, *arguments):
             pass
 
-    with MessageBus(backend="local") as bus, pytest.raises(AgentError, match="must use the deployment's bus"):
+    with (
+        MessageBus(backend="local") as bus,
+        pytest.raises(WorkerStartError, match="must use the deployment's bus"),
+    ):
         local_deployment(lambda *arguments: Greedy(*arguments, bus=bus), make_config())
-    with pytest.raises(AgentError, match=r"Forgetful.__init__ must call super\(\).__init__"):
+    with pytest.raises(WorkerStartError, match=r"Forgetful.__init__ must call super\(\).__init__"):
         local_deployment(Forgetful, make_config())
+
+
+def test_misspelt_override_and_waiting_in_poll_get_warnings(caplog):
+    load_agent_class(type("Misspelt", (Agent,), {"action": lambda self, observation: 0}), has_model=True)
+    assert "Misspelt overrides no method of Agent, so its action will not be called" in caplog.text
+    with local_deployment(
+        type("Waiting", (Agent,), {"act": lambda self, _: self.poll(0.5)}), make_config()
+    ) as deployment:
+        deployment.step()
+    assert "a deployed agent does not wait" in caplog.text
 
 
 class Demanding(Greedy):
@@ -263,6 +278,7 @@ class Demanding(Greedy):
         (Demanding, r"is called as Demanding\(agent_id, env, model\), but it takes .*limit"),
         (Plain, "has no act of its own, so it needs the trained model of a --checkpoint"),
         ("tests.deployment.own_agents.Missing", "--agent: cannot import"),
+        ("mine.py", "must be MODULE.CLASS"),
     ],
 )
 def test_unsuitable_class_is_refused_before_ray_starts(agent, message):

@@ -86,12 +86,14 @@ def test_function_takes_a_local_class_with_a_plant_in_shadow_mode_and_shows_its_
     assert (deployed.summary.agent_messages.delivered, deployed.summary.fallbacks) == (2, {})
 
 
-def test_error_of_the_constructor_names_its_line():
+def test_error_of_the_constructor_shows_its_traceback():
     class Unbuildable(Numbering):
         def __init__(self, *arguments):
             raise OSError("no licence")
 
-    with pytest.raises(FleetError, match=r"OSError: no licence \(.*test_user_agents_on_ray.py, line"):
+    with pytest.raises(
+        FleetError, match=r"(?s)of agent_0 raised:\nTraceback.*on_ray.py.*OSError: no licence$"
+    ):
         deploy_agent(Unbuildable, agents_per_actor=10)
 
 

@@ -13,8 +13,10 @@ import numpy as np
 
 from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.groups import FloatArray, Groups, IndexArray
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.schema.resolver import Resolver
 
+_SAMPLE_CALLS = 3
 Names = tuple[Sequence[str], Sequence[str]]
 """The IDs of the N agents and of the R resources."""
 
@@ -30,7 +32,13 @@ class ClaimMechanism(CustomMechanism):
 
         Limits are not checked, since the claims do not show the capacity.
         """
-        self(requests, capacity, groups)
+        order = np.zeros(requests.shape[:2])
+        first, *others = (self(requests, capacity, groups, order=order) for _ in range(_SAMPLE_CALLS))
+        if not np.allclose(first, others):
+            warn_once(
+                f"environment.mechanism: {self.name} gave different grants for equal claims. A step may be "
+                "simulated several times, so rewards and logged grants can disagree with the applied ones"
+            )
 
 
 class _ClaimFunction:

@@ -13,6 +13,7 @@ from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.serving import highest_bid
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.upload.user_code import error_location
 
 _ROUNDING = 1e-6  # relative tolerance for rounding errors in sums
 _EQUAL = 1e-12  # relative difference up to which a grant is the request itself
@@ -82,7 +83,7 @@ class CustomMechanism:
             granted = np.asarray(self.resolve(requests.copy(), capacity.copy(), groups, **copies), np.float64)
         except Exception as error:  # user code may raise anything
             raise ConfigurationError(
-                f"{_SETTING}: {self._call_text} raised {type(error).__name__}: {error}"
+                f"{_SETTING}: {self._call_text} raised {type(error).__name__}: {error}{error_location(error)}"
             ) from error
         if granted.shape != requests.shape:
             raise ConfigurationError(

@@ -490,7 +490,7 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "
-            "an importable function, and run the command in the folder that holds its module"
+            "an importable function or class, and run the command in the folder that holds its module"
         ) from error
     if isinstance(resolved, ModuleType):
         names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]

@@ -6,6 +6,7 @@ import os
 import re
 import sys
 import sysconfig
+import traceback
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib.machinery import ModuleSpec
@@ -42,7 +43,7 @@ def find_user_code(names: Iterable[str]) -> UserCode:
     """
     modules = set(filter(None, map(top_level_module, names)))
     found = [(module, root, path) for module in modules for root, path in _code_of(module)]
-    named = [(root, path) for _, root, path in found if is_users_file(path)]
+    named = [(root, path) for _, root, path in found if _is_users(path)]
     around = Path.cwd().parent if len(Path.cwd().parts) > 2 else Path.cwd()
     folders = [around, *(root for root, _ in named)]
     script_folder = Path(sys.path[0]).resolve()
@@ -67,7 +68,18 @@ def is_loaded_user_code(name: str) -> bool:
     parent, _, attribute = name.rpartition(".")
     contents = getattr(sys.modules.get(parent), "__dict__", {})
     is_defined = getattr(contents.get(attribute), "__module__", None) == parent
-    return is_defined and "__file__" in contents and is_users_file(Path(contents["__file__"]).resolve())
+    return is_defined and "__file__" in contents and _is_users(Path(contents["__file__"]).resolve())
+
+
+def error_location(error: BaseException) -> str:
+    """Return `` (FILE, line N)`` for the innermost frame in the user's code, or else outside this package."""
+    lines = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    outside = [(file, line) for file, line in lines if not file.startswith(str(OWN_PACKAGE))]
+    if not outside:
+        return ""
+    own = [(file, line) for file, line in outside if _is_users(Path(file))]
+    file, line = (own or outside)[-1]
+    return f" ({file}, line {line})"
 
 
 def top_level_module(name: str) -> str | None:
@@ -109,12 +121,11 @@ def _loaded_code() -> Iterator[tuple[Path, Path]]:
             relative = path.relative_to(path.parents[depth])
             if relative.parts[0].partition(".")[0] == name.partition(".")[0]:
                 root = path.parents[depth].resolve()
-                if is_users_file(root / relative):
+                if _is_users(root / relative):
                     yield root, root / relative
 
 
-def is_users_file(path: Path) -> bool:
-    """Return whether a file belongs neither to Python, nor to an installed library, nor to this package."""
+def _is_users(path: Path) -> bool:
     is_library = _is_installed(str(path)) or path.is_relative_to(_STANDARD_LIBRARY)
     return not (is_library or path.is_relative_to(OWN_PACKAGE))
 

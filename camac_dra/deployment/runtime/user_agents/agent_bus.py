@@ -14,6 +14,7 @@ from camac_dra.coordination.bus.outbox import encode
 from camac_dra.coordination.message_bus import Envelope, MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange, Message
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     BusArgumentError,
     UnknownAgentError,
@@ -112,6 +113,8 @@ class AgentBus(MessageBus):
     ) -> list[Envelope]:
         """Return the unread messages of this decision at once, since no others can arrive in it."""
         self._check_own(agent_id)
+        if timeout:
+            warn_once("poll: a deployed agent does not wait, since messages arrive between its decisions")
         envelopes: list[Envelope] = []
         while self.inbox and len(envelopes) != max_messages:
             sender, _, payload = self.inbox.popleft()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import re
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
@@ -13,7 +14,7 @@ import numpy as np
 
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.plant import Effect, Plant
-from camac_dra.deployment.runtime.decision import AGENTS, OUTDATED, AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.decision import AGENTS, FALLBACKS, OUTDATED, AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy, Host
 from camac_dra.deployment.runtime.telemetry import Summary
@@ -23,10 +24,10 @@ from camac_dra.deployment.runtime.user_agents.message_ledger import MessageLedge
 from camac_dra.deployment.runtime.user_agents.output import OutputWriter
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.utils.config.config_loader import import_callable, import_path
-from camac_dra.utils.customisation import accepts
+from camac_dra.utils.customisation import accepts, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import AgentError, ConfigurationError
 from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.base import shown
+from camac_dra.utils.schema.base import DOTTED, shown
 
 _log = logging.getLogger(__name__)
 
@@ -37,6 +38,8 @@ def load_agent_class(agent: str | Callable[..., Agent], *, has_model: bool) -> C
     Raises:
         ConfigurationError: it is anything else, cannot be built, or needs the model that it would lack.
     """
+    if isinstance(agent, str) and (agent.endswith(".py") or not re.fullmatch(DOTTED, agent)):
+        raise ConfigurationError(f"--agent: must be MODULE.CLASS, such as mine.Negotiator, got {agent!r}")
     make_agent = import_callable(agent, "--agent") if isinstance(agent, str) else agent
     kind = _agent_type(make_agent)
     if not (isinstance(kind, type) and issubclass(kind, Agent)):
@@ -53,6 +56,7 @@ def load_agent_class(agent: str | Callable[..., Agent], *, has_model: bool) -> C
         raise ConfigurationError(
             f"--agent: {kind.__name__} has no act of its own, so it needs the trained model of a --checkpoint"
         )
+    warn_if_nothing_is_overridden(kind, Agent)
     return make_agent
 
 
@@ -85,7 +89,7 @@ class UserAgentDeployment(Deployment):
         super().__init__(plant, policy, coordination, options, **keywords)
         self._ledger = MessageLedger(len(self.fleet))
         self._output = OutputWriter(self.fleet.problems)
-        self._has_asked = self._has_own_decision = False
+        self._has_own_decision = False
         self.fleet.on_answer = self._on_answer
         self.fleet.on_loss = self._on_loss
         self._cleanup.callback(self.fleet.call_idle, "close_agents", self._timeout)
@@ -107,7 +111,6 @@ class UserAgentDeployment(Deployment):
         effect = super().step()
         assert self.last_decided is not None
         sources = self.last_decided.sources
-        self._has_asked |= bool(self.last_decided.fallbacks)
         self._has_own_decision |= bool(np.any((sources == AGENTS) | (sources == OUTDATED)))
         return effect
 
@@ -117,10 +120,11 @@ class UserAgentDeployment(Deployment):
 
     def check_agents_decided(self) -> None:
         """Raise `AgentError` if all decisions so far were fallbacks."""
-        if self._has_asked and not self._has_own_decision:
+        if self.telemetry.fallbacks and not self._has_own_decision:
+            reasons = self.fleet.problems or [FALLBACKS.get(name, name) for name in self.telemetry.fallbacks]
             raise AgentError(
                 f"--agent: {_agent_type(self._make_agent).__name__} never returned a valid action in time, "
-                "so only fallbacks ran. The summary gives the reasons"
+                f"so only fallbacks ran. The first reason: {next(iter(reasons))}"
             )
 
     def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:

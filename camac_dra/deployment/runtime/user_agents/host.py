@@ -23,15 +23,14 @@ from camac_dra.deployment.runtime.decision import DecisionInputs, fallback_reque
 from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.user_agents.agent_bus import AgentBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange
-from camac_dra.deployment.runtime.user_agents.output import OutputRecorder
+from camac_dra.deployment.runtime.user_agents.output import OutputRecorder, user_traceback
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
 from camac_dra.deployment.runtime.user_agents.trained_actions import TrainedActions, TrainedModel
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.utils.customisation import accepts
-from camac_dra.utils.errors import ActionError, AgentError
+from camac_dra.utils.errors import ActionError, AgentError, WorkerStartError
 from camac_dra.utils.imports import exit_as_error
-from camac_dra.utils.schema.base import shown
 
 _WAITING_TIME_SHARE = 0.75  # of a decision's time budget, for messages and states to arrive
 
@@ -78,7 +77,7 @@ class UserAgentHost(AgentHost):
             self._reader.space,
             self._buses.__getitem__,
         )
-        with self._output.capturing(), exit_as_error():
+        with self._output.capturing():
             self._agents = [
                 self._build(agent_spec.make_agent, position, name)
                 for position, name in enumerate(self._buses)
@@ -88,10 +87,16 @@ class UserAgentHost(AgentHost):
     def _build(self, make_agent: Callable[..., Agent], position: int, name: str) -> Agent:
         model = None if isinstance(self._policy, NoPolicy) else TrainedModel(self._trained, position, name)
         keywords = {} if accepts(make_agent, name, self._env, model) else {"bus": self._buses[name]}
-        agent = make_agent(name, self._env, model, **keywords)
+        try:
+            with exit_as_error():
+                agent = make_agent(name, self._env, model, **keywords)
+        except Exception as error:
+            raise WorkerStartError(
+                f"--agent: the constructor of {name} raised:\n{user_traceback(error)}"
+            ) from error
         if self._env.agents.get(name) is not agent:
-            raise AgentError(
-                f"{type(agent).__name__}.__init__ must call super().__init__(agent_id, env, model)"
+            raise WorkerStartError(
+                f"--agent: {type(agent).__name__}.__init__ must call super().__init__(agent_id, env, model)"
             )
         return agent
 
@@ -170,7 +175,7 @@ class UserAgentHost(AgentHost):
         except (TypeError, ValueError, RuntimeError):
             space = self._reader.space
             raise ActionError(
-                f"{type(agent).__name__}.act must return an action in {space}, got {shown(action)}"
+                f"{type(agent).__name__}.act must return an action in {space}, got {action!r:.80}"
             ) from None
 
     def _as_row(self, action: Any) -> np.ndarray:

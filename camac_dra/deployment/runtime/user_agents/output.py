@@ -10,11 +10,10 @@ from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
-from pathlib import Path
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.log_forwarding import LogCollector
-from camac_dra.utils.upload.user_code import OWN_PACKAGE, is_users_file
+from camac_dra.utils.upload.user_code import OWN_PACKAGE, error_location
 
 _MAX_SUMMARY_LENGTH = 300
 _log = logging.getLogger(__name__)
@@ -56,11 +55,11 @@ class OutputRecorder:
 
     def add_error(self, agent_id: str, error: BaseException) -> None:
         """Count an error. Those of one type from one line are of one kind, whatever their text."""
-        location = _location_of(error)
+        location = error_location(error)
         kind = f"{type(error).__name__}{location}"
         if kind not in self._failures:
             text = " ".join(f"{type(error).__name__}: {error}".split())[:_MAX_SUMMARY_LENGTH]
-            trace = "".join(traceback.format_exception(error)).rstrip() if location else ""
+            trace = user_traceback(error) if location else ""
             self._failures[kind] = Failure(f"{text}{location}, first in {agent_id}", trace)
         self._failures[kind].count += 1
 
@@ -79,15 +78,12 @@ def _drain(stream: io.StringIO) -> str:
     return text
 
 
-def _location_of(error: BaseException) -> str:
-    """Return the innermost line of the user's code, or else of any other package, as a phrase."""
-    lines = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
-    outside = [(file, line) for file, line in lines if not file.startswith(str(OWN_PACKAGE))]
-    own = [(file, line) for file, line in outside if is_users_file(Path(file))]
-    if not outside:
-        return ""
-    file, line = (own or outside)[-1]
-    return f" ({file}, line {line})"
+def user_traceback(error: BaseException) -> str:
+    """Return an error's traceback, without the frames of this package that lead to the user's code."""
+    frames = error.__traceback__
+    while frames is not None and frames.tb_frame.f_code.co_filename.startswith(str(OWN_PACKAGE)):
+        frames = frames.tb_next
+    return "".join(traceback.format_exception(type(error), error, frames)).rstrip()
 
 
 class OutputWriter:
