@@ -59,6 +59,7 @@ FORMS = {
     "resolver": ConflictResolver("priority"),
     "resolver of a function": ConflictResolver(by_weight),
     "subclass": ByWeight,
+    "partial of a subclass": partial(Delegating, "priority"),
     "instance of a subclass": ByWeight(),
     "path of a subclass": f"{HERE}.ByWeight",
     "path of an instance": f"{HERE}.instance",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import logging
 import time
 from collections import Counter, deque
@@ -115,11 +116,11 @@ class Agent:
         self.agent_id = self.id = agent_id
         self.env = env
         self.model = model
-        self._seed = seed
-        self._wrapped: tuple[Any, Policy] | None = None  # the model that was last used, and its policy
+        self._head_seed = seed
+        self._wrapped_model: tuple[Any, Policy] | None = None  # the model that was last used, and its policy
         may_lack_model = isinstance(env, DeployedEnvironment) or overridden_methods(self, Agent, ["act"])
         if model is not None or not may_lack_model:
-            self._wrapped = model, make_policy(model, env, seed)
+            self._wrapped_model = model, make_policy(model, env, seed)
         self.bus = _choose_bus(bus, env, agent_id)
         self._shape = env.observation_space.shape
         self.state: np.ndarray = np.zeros(self._shape, np.float32)
@@ -127,7 +128,7 @@ class Agent:
         self._steps = 0  # number of state updates so far
         self._episode = 0  # `Environment.episodes_begun` at the last decision
         self._decided_at: tuple[int, int] | None = None  # the episode and its step, at the last decision
-        self._sender: str | None = None  # of the message that `poll` is delivering
+        self._envelope_sender: str | None = None  # of the message that `poll` is delivering
         # These are Unix times, so that they can be compared across machines.
         self._shared = 0.0, self.state  # (time, state) of the last publication
         self._read_at = 0.0  # when the neighbours' published states were last read
@@ -205,9 +206,9 @@ class Agent:
                 f"{type(self).__name__} has no model, so Agent.act cannot choose an action. Return one from "
                 "your own act, or give the agent a model (with deploy: --checkpoint)"
             )
-        if self._wrapped is None or self._wrapped[0] is not self.model:
-            self._wrapped = self.model, make_policy(self.model, self.env, self._seed)
-        return self._wrapped[1]
+        if self._wrapped_model is None or self._wrapped_model[0] is not self.model:
+            self._wrapped_model = self.model, make_policy(self.model, self.env, self._head_seed)
+        return self._wrapped_model[1]
 
     def _warn_if_env_stands_still(self) -> None:
         now = self.env.episodes_begun, self.env.core.state.time if self.env.running else 0
@@ -315,7 +316,7 @@ class Agent:
         """
         if not isinstance(message, dict):
             raise AgentError(f"{self.agent_id}: message must be a dict, got {type(message).__name__}")
-        sender_id = self._sender if sender_id is None else sender_id
+        sender_id = self._envelope_sender if sender_id is None else sender_id
         if message.get("type") == STATE_UPDATE:
             self._store_state(sender_id, message)
         else:
@@ -335,27 +336,36 @@ class Agent:
         """
         envelopes = self.bus.receive_envelopes(self.agent_id, max_messages, timeout)
         if envelopes:
-            receive = self._receiver()
+            receive = self._message_receiver()
             for envelope in envelopes:
-                self._deliver(envelope, receive)
+                self._deliver_envelope(envelope, receive)
         return len(envelopes)
 
-    def _receiver(self) -> Callable[[dict[str, Any], str], None]:
+    def _message_receiver(self) -> Callable[[dict[str, Any], str], Any]:
         """Return `receive_message` as a function of a message and its sender, whatever its signature."""
         receive: Any = self.receive_message
+        names = list(inspect.signature(receive).parameters)
+        if names[:2] in (["sender_id", "message"], ["sender", "message"]):
+            return lambda message, sender: receive(sender, message)
         if accepts(receive, {}, ""):
             return receive
-        if accepts(receive, {}, sender_id=""):
-            return lambda message, sender: receive(message, sender_id=sender)
+        keyword = "sender" if "sender" in names else "sender_id"
+        if accepts(receive, {}, **{keyword: ""}):
+            return lambda message, sender: receive(message, **{keyword: sender})
         return lambda message, sender: receive(message)
 
-    def _deliver(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], None]) -> None:
-        self._sender = envelope.sender
+    def _deliver_envelope(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], Any]) -> None:
+        self._envelope_sender = envelope.sender
         is_deployed = isinstance(self.env, DeployedEnvironment)  # a deployment reports errors itself
         received = self._counts["received"]
         try:
             with exit_as_error() if is_deployed else contextlib.nullcontext():
-                receive(envelope.message, envelope.sender)
+                result = receive(envelope.message, envelope.sender)
+            if inspect.iscoroutine(result):
+                result.close()
+                raise AgentError(
+                    f"{type(self).__name__}.receive_message is never awaited. Remove its 'async'"
+                )
             self._counts["received"] = received + 1  # also if an override does not call the base class
         except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
             if not (self._counts["rejected"] or is_deployed):
@@ -363,7 +373,7 @@ class Agent:
             self._counts["rejected"] += 1
             self.bus.reject(envelope, f"{type(error).__name__}: {error}")
         finally:
-            self._sender = None
+            self._envelope_sender = None
 
     def get_status(self) -> dict[str, Any]:
         """Return the agent's ID and activity counters.

@@ -50,9 +50,10 @@ class _OwnSelection:
     model: DQNAgent
 
     def act(self, observation: np.ndarray) -> int:
-        if accepts(self.model.select_action, observation):
-            return self.model.select_action(observation)
-        return self.model.select_action(observation, 0.0)
+        if accepts(self.model.select_action, observation, epsilon=0.0):  # its default may explore
+            return self.model.select_action(observation, epsilon=0.0)
+        arguments = () if accepts(self.model.select_action, observation) else (0.0,)
+        return self.model.select_action(observation, *arguments)
 
 
 def _warn_of_unused_methods(model: nn.Module) -> None:

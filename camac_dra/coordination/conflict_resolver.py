@@ -11,13 +11,14 @@ from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism
 from camac_dra.environment.allocation.claims import ClaimMechanism
 from camac_dra.environment.allocation.interface import load_mechanism
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import overridden_methods, warn_if_nothing_is_overridden
+from camac_dra.utils.customisation import Default, overridden_methods, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import AllocationError, ResourceError, check_list, check_number, check_one_of
 from camac_dra.utils.schema.resolver import Conflict, Resolver
 
 __all__ = ["Conflict", "ConflictResolver"]
 
 _CLAIM = "(agent_id, resource_id, requested, weight)"
+_WEIGHTED_RANDOM = Default("weighted_random")
 
 
 class ConflictResolver(Resolver):
@@ -36,9 +37,12 @@ class ConflictResolver(Resolver):
         strategy: the name of the allocation mechanism, or the user's function or resolver.
     """
 
+    _capacity: float | Mapping[str, float] | None = None
+    _rng: np.random.Generator | None = None
+
     def __init__(
         self,
-        strategy: str | Callable[..., Any] = "weighted_random",
+        strategy: str | Callable[..., Any] = _WEIGHTED_RANDOM,
         capacity: float | Mapping[str, float] | None = None,
         *,
         seed: int | None = None,
@@ -59,6 +63,10 @@ class ConflictResolver(Resolver):
             AllocationError: the strategy is unknown.
             ResourceError: a capacity is negative or NaN.
         """
+        if strategy is _WEIGHTED_RANDOM and isinstance(
+            type(self).strategy, str
+        ):  # a subclass may name another
+            strategy = type(self).strategy
         self.strategy = load_mechanism(strategy)
         if not callable(self.strategy) and self.strategy not in STRATEGIES:
             check_one_of("strategy", self.strategy, self.get_available_strategies(), AllocationError)
@@ -103,7 +111,8 @@ class ConflictResolver(Resolver):
         capacity = [self.capacity_for(claims)]
         mechanism = get_mechanism(self.strategy, (agents, resources[:1]))
         strategy = mechanism if callable(self.strategy) else self.strategy
-        granted = allocate(amounts, capacity, strategy, weights=np.array(weights), rng=self._rng)
+        rng = self._step_rng or self._rng
+        granted = allocate(amounts, capacity, strategy, weights=np.array(weights), rng=rng)
         return dict(zip(agents, granted[:, 0].tolist(), strict=True))
 
     def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
@@ -131,11 +140,10 @@ class ConflictResolver(Resolver):
         Raises:
             ResourceError: ``capacity`` is a mapping with no entry for the resource.
         """
-        if isinstance(self._capacity, Mapping):
-            return float(
-                self._capacity[check_one_of("resource", conflicts[0][1], self._capacity, ResourceError)]
-            )
-        return float(max(claim[2] for claim in conflicts) if self._capacity is None else self._capacity)
+        capacity = self._step_capacity or self._capacity
+        if isinstance(capacity, Mapping):
+            return float(capacity[check_one_of("resource", conflicts[0][1], capacity, ResourceError)])
+        return float(max(claim[2] for claim in conflicts) if capacity is None else capacity)
 
     @property
     def _has_own_code(self) -> bool:

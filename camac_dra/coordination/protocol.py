@@ -6,6 +6,7 @@ then allocates the resources.
 
 from __future__ import annotations
 
+import contextlib
 import logging
 import sys
 import time
@@ -24,7 +25,7 @@ from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.utils.config.validation import validated, warn_once
-from camac_dra.utils.customisation import accepts, overridden_methods
+from camac_dra.utils.customisation import Default, accepts, overridden_methods
 from camac_dra.utils.errors import AllocationError, ProtocolError, check_instance, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.resolver import describe_unused_mechanism
@@ -38,11 +39,7 @@ _POLL_FRACTION = 0.5  # fraction of the timeout for reading messages; the rest w
 _log = logging.getLogger(__name__)
 
 
-class _Default(str):
-    """The default of an argument, which can be told from the same text in a call."""
-
-
-_PROPORTIONAL: Any = _Default("proportional")
+_PROPORTIONAL: Any = Default("proportional")
 
 
 class Protocol:
@@ -100,6 +97,8 @@ class Protocol:
         settings = {"protocol": strategy, "objective": str(objective), "message_timeout": timeout}
         self._settings: CoordinationConfig = validated({"coordination": settings}).coordination
         self._has_objective = objective is not _PROPORTIONAL
+        if not (resolver is None or isinstance(resolver, ConflictResolver)):
+            resolver = _as_resolver(resolver)
         self.resolver = resolver
         self.scheduler = check_instance("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
         self._team: list[Agent] = []
@@ -109,22 +108,28 @@ class Protocol:
 
     @property
     def resolver(self) -> ConflictResolver:
-        """The resolver of `resolve_conflicts`. If you supplied it, it also decides in `coordinate`."""
-        return self._resolver
+        """The resolver of `resolve_conflicts`. If you set or change it, it also decides in `coordinate`."""
+        return self._conflict_resolver
 
     @resolver.setter
     def resolver(self, resolver: Any) -> None:
-        if isinstance(resolver, type) or not (resolver is None or hasattr(resolver, "resolve")):
-            try:
-                resolver = ConflictResolver(resolver)
-            except AllocationError as error:
-                raise ProtocolError(f"resolver must be a ConflictResolver or its strategy: {error}") from None
-        self._has_resolver = isinstance(resolver, ConflictResolver)
-        if resolver is not None and not self._has_resolver:
+        if not (resolver is None or isinstance(resolver, ConflictResolver)):
+            with contextlib.suppress(ProtocolError):  # a subclass may keep an object of its own here
+                resolver = _as_resolver(resolver)
+        self._is_resolver_supplied = isinstance(resolver, ConflictResolver)
+        if resolver is not None and not self._is_resolver_supplied:
             warn_once(
                 f"coordinate() ignores {type(resolver).__name__}. Make it a subclass of ConflictResolver"
             )
-        self._resolver: ConflictResolver = ConflictResolver() if resolver is None else resolver
+        self._conflict_resolver: ConflictResolver = ConflictResolver() if resolver is None else resolver
+
+    @property
+    def _has_resolver(self) -> bool:
+        """Whether the user has supplied the resolver, or has changed the default one."""
+        resolver = self.resolver
+        if self._is_resolver_supplied or not isinstance(resolver, ConflictResolver):
+            return self._is_resolver_supplied
+        return resolver.strategy != "weighted_random" or resolver._has_own_code
 
     def initiate(self, agents: Sequence[Agent] | None = None) -> bool:
         """Prepare to coordinate a group of agents. `coordinate` calls this automatically.
@@ -142,10 +147,10 @@ class Protocol:
         """
         team = self._team if agents is None else _check_agents(agents)
         if team:
-            self._prepare(team)
+            self._prepare_team(team)
         return bool(team)
 
-    def _prepare(self, team: list[Agent]) -> None:
+    def _prepare_team(self, team: list[Agent]) -> None:
         env = _shared_environment(team)
         core = env.core
         if core.config.action_type == "bids":
@@ -183,6 +188,10 @@ class Protocol:
         config = env.core.config
         if not config.has_auctions and (reason := describe_unused_mechanism(config.mechanism)):
             warn_once(f"environment.mechanism: {reason}. A Protocol takes it as its argument 'resolver'")
+        if overridden_methods(env, Environment, ["step", "step_requests"]) == ["step"]:
+            warn_once(
+                f"coordinate() advances by step_requests, not by {type(env).__name__}.step. Override both"
+            )
         if self._has_resolver and self._has_objective:
             warn_once("objective: has no effect in a Protocol with a resolver, which decides who gives way")
         if not self._has_resolver and overridden_methods(self, Protocol, ["resolve_conflicts"]):
@@ -193,7 +202,7 @@ class Protocol:
 
     def _initiate_for(self, agents: list[Agent]) -> None:
         """Prepare for these agents, and call an override of `initiate`, which may take no arguments."""
-        self._prepare(agents)
+        self._prepare_team(agents)
         if overridden_methods(self, Protocol, ["initiate"]):
             is_ready = self.initiate(agents) if accepts(self.initiate, agents) else self.initiate()
             if is_ready is False:
@@ -299,7 +308,7 @@ class Protocol:
         intended = np.zeros(max_request.shape)
         faults = dict[str, str]()
         late = 0
-        for name in chain.from_iterable(self._turns(list(by_id), core.state.weights[0])):
+        for name in chain.from_iterable(self._scheduled_turns(list(by_id), core.state.weights[0])):
             index = np.array([self._indices[name]])
             agent_menu = None if menu is None else menu[0][index]
             try:
@@ -321,7 +330,7 @@ class Protocol:
             _log.warning("%d agents failed to act and fall back to their fair share: %s", len(faults), shown)
         return intended, faults, late
 
-    def _turns(self, names: list[str], weights: np.ndarray) -> list[tuple[str, ...]]:
+    def _scheduled_turns(self, names: list[str], weights: np.ndarray) -> list[tuple[str, ...]]:
         """Return the scheduler's turns, with the agents' ``weights`` (N,) as priorities if it needs any."""
         schedule = self.scheduler.schedule
         if self.scheduler.order == "priority" and accepts(schedule, names, priorities={}):
@@ -336,11 +345,11 @@ class Protocol:
         core = env.core
         state = env.core.state
         if self._has_resolver:
-            return self._resolve(env, intended)
+            return self._resolve_requests(env, intended)
         context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)
         return self._agreement(intended[None], context)[0]
 
-    def _resolve(self, env: Environment, intended: np.ndarray) -> np.ndarray:
+    def _resolve_requests(self, env: Environment, intended: np.ndarray) -> np.ndarray:
         is_overridden = overridden_methods(self, Protocol, ["resolve_conflicts"])
         resolver = _ThroughProtocol(self) if is_overridden else self.resolver
         mechanism = get_mechanism(resolver, (env.agent_ids, env.resource_ids))
@@ -360,6 +369,13 @@ class _ThroughProtocol(ConflictResolver):
     def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
         with self._protocol.resolver._with_capacity({conflicts[0][1]: self.capacity_for(conflicts)}, None):
             return self._protocol.resolve_conflicts(conflicts)
+
+
+def _as_resolver(strategy: str | Callable[..., Any]) -> ConflictResolver:
+    try:
+        return ConflictResolver(strategy)
+    except AllocationError as error:
+        raise ProtocolError(f"resolver must be a ConflictResolver or its strategy: {error}") from None
 
 
 def _check_agents(agents: Sequence[Agent]) -> list[Agent]:

@@ -43,6 +43,8 @@ class Scheduler:
         order: the name of the order in use.
     """
 
+    order: Order = "simultaneous"
+
     def __init__(
         self, order: Order = "simultaneous", *, slots: int | None = None, seed: int | None = None
     ) -> None:
@@ -62,7 +64,7 @@ class Scheduler:
                 f"slots={slots} cannot be combined with order='simultaneous', in which all agents act at "
                 "once. Remove slots, or choose another order"
             )
-        self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
+        self.order = check_one_of("order", order, ORDERS, ConfigurationError)
         self._slots: int | None = check_integer("slots", slots, 1, ConfigurationError, optional="for all")
         check_integer("seed", seed, 0, ConfigurationError, optional="for a random seed")
         if seed is not None and order != "random":

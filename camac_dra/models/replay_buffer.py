@@ -45,20 +45,22 @@ class ExperienceBuffer:
 
     def __init__(self, max_size: int = 100_000, *, seed: int | np.random.Generator | None = None) -> None:
         """``seed`` is the seed or the random generator used for sampling."""
+        self.max_size = check_integer("max_size", max_size, 1, ConfigurationError)
         self._rng = np.random.default_rng(seed)
         self._added: int
         self.clear()
-        self.max_size = max_size
 
     @property
     def max_size(self) -> int:
         """The capacity, in transitions. Assigning another one keeps the latest transitions that fit."""
-        return int(vars(self)["max_size"])  # where pickles of released versions have it
+        return vars(self)["max_size"]  # where pickles of released versions have it
 
     @max_size.setter
     def max_size(self, max_size: int) -> None:
-        check_integer("max_size", max_size, 1, ConfigurationError)
-        if vars(self).get("_columns") and max_size != self.max_size:
+        is_filled = bool(vars(self).get("_columns"))
+        if is_filled or max_size is not None:  # a subclass with its own storage may have no limit
+            check_integer("max_size", max_size, 1, ConfigurationError)
+        if is_filled and max_size != self.max_size:
             latest = np.arange(self._added - min(len(self), max_size), self._added) % self.max_size
             for name, column in self._columns.items():
                 self._columns[name] = np.zeros((max_size, *column.shape[1:]), column.dtype)

@@ -129,9 +129,9 @@ class Trainer:
         self._core = env.core  # the core that the configuration matches_saved_model
         self._sequential = False  # whether to step ``env`` itself instead of a vector environment
         # What the user's attributes held when last checked, to detect assignments
-        self._model, self._parameters = model, list(model.parameters())
-        self._config, self._stepped = self.config, (env, env.core)
-        self._model_rate = getattr(model, "learning_rate", None)
+        self._synced_model, self._synced_parameters = model, list(model.parameters())
+        self._synced_config, self._synced_env = self.config, (env, env.core)
+        self._synced_rate = getattr(model, "learning_rate", None)
         self._sync_environment()
 
     def _share_agreement(self) -> None:
@@ -140,20 +140,20 @@ class Trainer:
 
     def _sync_assignments(self) -> None:
         """Apply or refuse what the user has assigned to the attributes of the trainer or of its model."""
-        if self.model is not self._model:
+        if self.model is not self._synced_model:
             raise ModelError("trainer.model was replaced, which is not supported. Create a new Trainer")
         if not isinstance(self.config, Config):
             raise ConfigurationError("trainer.config must be a Config. Use trainer.config.with_value")
-        if not same_objects(self.model.parameters(), self._parameters):
+        if not same_objects(self.model.parameters(), self._synced_parameters):
             warn_once("Layers that were replaced after the Trainer was created are not trained by it")
-        if isinstance(self.model, DQNAgent) and self.model.learning_rate != self._model_rate:
-            self._model_rate = self.model.learning_rate
-            self.config = self.config.with_value("model.learning_rate", self._model_rate)
+        if isinstance(self.model, DQNAgent) and self.model.learning_rate != self._synced_rate:
+            self._synced_rate = self.model.learning_rate
+            self.config = self.config.with_value("model.learning_rate", self._synced_rate)
         check_environment(self.env)
         stepped = self.env, self.env.core
-        if self.config is not self._config or not same_objects(stepped, self._stepped):
-            warn_of_late_settings(self.config, self._config)
-            self._config, self._stepped = self.config, stepped
+        if self.config is not self._synced_config or not same_objects(stepped, self._synced_env):
+            warn_of_late_settings(self.config, self._synced_config)
+            self._synced_config, self._synced_env = self.config, stepped
             self._share_agreement()
             self._close()
         warn_of_unused_hyperparameters(self.model, self.config)
@@ -178,7 +178,7 @@ class Trainer:
         sequential = change is not None
         if plain(config.model_dump()) != plain(self.config.model_dump()) or sequential != self._sequential:
             self._close()
-        self.config = self._config = config
+        self.config = self._synced_config = config
         self._sequential = sequential
 
     @contextmanager

@@ -42,6 +42,10 @@ def accepts(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> b
     return True
 
 
+class Default(str):
+    """The default of an argument, which can be told from the same text in a call."""
+
+
 class Fixed(Generic[Value]):
     """An attribute that only the constructor sets. Assigning another value later causes a warning.
 

@@ -7,6 +7,7 @@ user does not trust it, it then stays an `UntrustedName` wherever the configurat
 from __future__ import annotations
 
 import importlib
+import sys
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
@@ -86,13 +87,15 @@ def import_object(path: str, setting: str) -> Any:
 
 @contextmanager
 def exit_as_error() -> Iterator[None]:
-    """Raise `RuntimeError` if the block's code calls `sys.exit`, as a worker would seem lost."""
+    """Raise `RuntimeError` if the block's code exits or is cancelled, as a worker would seem lost."""
     try:
         yield
     except SystemExit as error:
         if hasattr(error, "ray_terminate_msg"):  # Ray's answer to SIGTERM
             raise
         raise RuntimeError(f"called sys.exit({error.code!r})").with_traceback(error.__traceback__) from None
+    except getattr(sys.modules.get("asyncio"), "CancelledError", ()) as error:  # no Exception either
+        raise RuntimeError("raised asyncio.CancelledError").with_traceback(error.__traceback__) from None
 
 
 def is_at_path(value: object, path: str) -> bool:

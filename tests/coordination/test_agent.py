@@ -295,6 +295,8 @@ def test_recurrent_policy_resets_its_hidden_state_each_episode(env, bus):
     [
         (lambda self, message: self.heard.append(message), {"offer": 5}),
         (lambda self, message, sender: self.heard.append(sender), "agent_0"),
+        (lambda self, sender_id, message: self.heard.append(message), {"offer": 5}),
+        (lambda self, message, *, sender=None: self.heard.append(sender), "agent_0"),
         (lambda self, message, *, sender_id: self.heard.append(sender_id), "agent_0"),
     ],
 )
@@ -305,3 +307,26 @@ def test_override_of_receive_message_gets_the_message_whatever_its_signature(ove
         agent.send_message("agent_0", {"offer": 5})
         agent.poll()
         assert (agent.heard, agent.get_status()["received"]) == ([expected], 1)
+
+
+def test_asynchronous_receive_message_is_an_error_and_no_delivery(caplog):
+    class Waiting(Agent):
+        async def receive_message(self, message):
+            pass
+
+    with MessageBus(backend="local") as own_bus:
+        agent = Waiting("agent_0", Environment({}), DQNAgent(64, 10), bus=own_bus)
+        agent.send_message("agent_0", {})
+        agent.poll()
+        assert agent.get_status()["rejected"] == 1
+    assert "Waiting.receive_message is never awaited" in caplog.text
+
+
+def test_own_select_action_is_called_without_exploration():
+    class Exploring(DQNAgent):
+        def select_action(self, state, epsilon=1.0):
+            return super().select_action(state, epsilon)
+
+    with MessageBus(backend="local") as own_bus:
+        agent = Agent("agent_0", Environment({}), Exploring(64, 10, seed=0), bus=own_bus)
+        assert len({agent.act(np.ones(64)) for _ in range(20)}) == 1

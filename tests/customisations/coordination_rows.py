@@ -164,6 +164,19 @@ def initiate_without_arguments(self: Protocol) -> bool:
     raise Reached
 
 
+def with_edited_resolver(custom: bool) -> Any:
+    one = Protocol()
+    if custom:
+        one.resolver.strategy = "first_come"
+    return coordinated(one)
+
+
+def with_own_step(custom: bool) -> Any:
+    methods = {"step": lambda self, actions: self.observations()} if custom else {}
+    env = type("Mine", (Environment,), methods)(PROBLEM)
+    return coordinated(Protocol(), [agent.build(env=env)])
+
+
 def with_resolver(one: Protocol) -> Any:
     one.resolver = "proportional"
     return coordinated(one)
@@ -191,6 +204,8 @@ protocol.row("strategy", with_change("strategy", "auction"), warns="'auction' is
 protocol.row(
     "resolver", with_change("resolver", SimpleNamespace(resolve=dict)), warns="ignores SimpleNamespace"
 )
+protocol.row("resolver", with_edited_resolver)
+protocol.row("coordinate(agents)", with_own_step, warns="not by Mine.step")
 protocol.override("initiate")
 protocol.override("initiate", by=initiate_without_arguments)
 protocol.override("initiate", by=lambda self: False, warns="returned False")
@@ -226,6 +241,10 @@ resolver.row(
     warns="capacity applies only if you call resolve",
 )
 resolver.assign("strategy", "equal")
+resolver.row(
+    "strategy",
+    lambda custom: type("Mine", (ConflictResolver,), {"strategy": "equal"} if custom else {})().strategy,
+)
 resolver.override("resolve resolve_all capacity_for", in_environment)
 resolver.row("get_available_strategies", with_own_strategy)
 for method in ("resolve", "resolve_all", "capacity_for"):

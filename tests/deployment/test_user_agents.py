@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 import re
 import sys
 from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -146,6 +148,7 @@ def test_hand_written_agent_knows_its_neighbours_states_from_the_previous_decisi
     class Watching(Agent):
         def act(self, observation):
             self.seen = {name: state.copy() for name, state in self.neighbor_states.items()}
+            assert not any(state.flags.writeable for state in self.neighbor_states.values())
             return 3
 
     config = make_config(sync_interval=1)
@@ -159,6 +162,7 @@ def test_hand_written_agent_knows_its_neighbours_states_from_the_previous_decisi
             np.testing.assert_equal(seen, expected)
             before = observations
         status = deployment.get_status("agent_2")
+    assert not deployment.problems
     assert (status["neighbors"], status["known_states"], status["decisions"]) == (2, 2, 3)
 
 
@@ -205,6 +209,7 @@ def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol,
         (lambda self, _: 10, "must return an action in Discrete(10), got 10"),
         (lambda self, _: 2.5, "got 2.5"),
         (lambda self, _: [1, [2]], "got [1, [2]]"),
+        (lambda self, _: Mock(side_effect=asyncio.CancelledError)(), "raised asyncio.CancelledError"),
         (lambda self, _: sys.exit(3), "called sys.exit(3)"),
         (lambda self, observation: Agent.act(self, 1.0 * observation), "Failing has no model"),
         (lambda self, _: self.env.step(None), "the plant runs in another process"),

@@ -6,7 +6,7 @@ import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any
 
 import numpy as np
@@ -19,15 +19,15 @@ Conflict = tuple[str, str, float, float]
 
 # These also change requests that fit the capacity, or change nothing by default.
 _MECHANISMS_WITH_AGREEMENT = ("proportional", "whole", "highest_bid")
-_NO_OPTIONS = {"_capacity", "_rng", "_has_default_options"}  # an environment supplies the first two
+_NO_OPTIONS = {"_step_capacity", "_step_rng", "_has_default_options"}
 
 
 class Resolver(ABC):
     """The base of `ConflictResolver`, for the layers below the coordination package."""
 
     strategy: Any = "weighted_random"
-    _capacity: float | Mapping[str, float] | None = None
-    _rng: np.random.Generator | None = None
+    _step_capacity: Mapping[str, float] | None = None
+    _step_rng: np.random.Generator | None = None
 
     @abstractmethod
     def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
@@ -42,12 +42,11 @@ class Resolver(ABC):
         self, capacity: Mapping[str, float], rng: np.random.Generator | None
     ) -> Iterator[None]:
         """Divide an environment's ``capacity`` within the block, and draw from ``rng`` if there is one."""
-        before = self._capacity, self._rng
-        self._capacity, self._rng = capacity, rng or self._rng
+        self._step_capacity, self._step_rng = capacity, rng
         try:
             yield
         finally:
-            self._capacity, self._rng = before
+            self._step_capacity = self._step_rng = None
 
     @cached_property
     def _has_default_options(self) -> bool:
@@ -60,6 +59,7 @@ def changed_options(resolver: Resolver) -> list[str]:
     try:
         new, own = vars(type(resolver)()), vars(resolver)
         names = sorted((new.keys() | own.keys()) - _NO_OPTIONS)
+        names = [name for name in names if not isinstance(own.get(name), np.random.Generator)]
         return [name for name in names if pickle.dumps(new.get(name)) != pickle.dumps(own.get(name))]
     except Exception:  # noqa: BLE001 - a user's constructor or attribute may raise anything
         return ["its arguments"]
@@ -73,12 +73,13 @@ def as_mechanism(resolver: Any) -> Any:
     Raises:
         ConfigurationError: ``resolver`` is a class that cannot be built without arguments.
     """
-    if isinstance(resolver, type) and issubclass(resolver, Resolver):
+    kind = resolver.func if isinstance(resolver, partial) else resolver
+    if isinstance(kind, type) and issubclass(kind, Resolver):
         try:
             resolver = resolver()
         except TypeError as error:
             raise ConfigurationError(
-                f"the resolver {resolver.__name__} cannot be built without arguments ({error}). Give them "
+                f"the resolver {kind.__name__} cannot be built without arguments ({error}). Give them "
                 "defaults, or pass an instance"
             ) from error
     if not isinstance(resolver, Resolver):

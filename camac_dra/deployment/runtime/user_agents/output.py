@@ -38,14 +38,19 @@ class Output:
     logs: list[tuple[str, int, str]] = field(default_factory=list)  # logger, level and text
 
 
+class _Stream(io.StringIO):
+    def fileno(self) -> int:
+        return 2  # a subprocess that is given this stream writes to Ray's log
+
+
 class OutputRecorder:
     """Records the output of the agents in one process."""
 
     def __init__(self) -> None:
         self._logs = LogCollector("")
         self._failures: dict[str, Failure] = {}
-        self._stdout = io.StringIO()
-        self._stderr = io.StringIO()
+        self._stdout = _Stream()
+        self._stderr = _Stream()
 
     @contextmanager
     def capturing(self) -> Iterator[None]:

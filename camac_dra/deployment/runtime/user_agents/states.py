@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from camac_dra.coordination.agent import TOPIC
+from camac_dra.coordination.agent import STATE, TOPIC
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
 from camac_dra.deployment.runtime.user_agents.receipts import Briefing
@@ -39,6 +39,7 @@ class StateExchange:
 
     def put(self, agent_id: str, state: State) -> None:
         """Keep an agent's state for `publish`."""
+        state[STATE].flags.writeable = False  # all its readers in a process share it
         self._new[agent_id] = dict(state)
 
     def publish(self) -> bool:
