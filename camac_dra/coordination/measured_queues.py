@@ -67,7 +67,7 @@ class MeasuredQueues(Queues):
         """
         # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
-        self.problem = problem
+        vars(self)["problem"] = problem  # an assignment would warn, as if a user had made it
         self.interval = interval
         trained_step = training.step_seconds if problem.observes_slack else None
         self.step_seconds = trained_step or interval or None

@@ -75,6 +75,13 @@ class VectorEnvironment:
     """
 
     constraints: Fixed[Constraints] = Fixed("Create a new environment with environment.constraints")
+    # Set when an episode begins
+    state: EnvironmentState
+    observations: np.ndarray
+    _totals: Totals
+    _objective: Objective
+    _reward_objective: Objective  # differs from `_objective` only with a deferral price
+    _log: EpisodeLog
 
     def __init__(
         self,
@@ -141,15 +148,9 @@ class VectorEnvironment:
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
         self._all_present = np.ones((num_envs, self.num_agents), bool)
         self._seed_generators(seed)
-        self.state: EnvironmentState
-        self.observations: np.ndarray
-        self._totals: Totals
-        self._objective: Objective
         self._deferral_price: float | None = None
-        self._reward_objective: Objective  # differs from `_objective` only with a deferral price
         self._by_resource = False
         self._over = True
-        self._log: EpisodeLog
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
     def _build_observer(self) -> Observer:

@@ -305,8 +305,10 @@ def test_users_agents_travel_to_three_nodes_and_message_each_other(cluster):
         assert script.wait() == 0, script.output()
     assert re.search(r"Messages: +[1-9][\d,]* sent, [\d,]+ delivered, 0 dead", script.output())
     assert script.output().count("Fallbacks:   none") == 2
-    train_to_deploy(cluster)
-    with Deploy(cluster, "--agent my_agents.Neighbour --agents_per_actor 3 --steps 100000") as deploy:
+    short_run = {"environment.num_agents": 12, "training.num_episodes": 8, "training.evaluation_episodes": 1}
+    copy_trained_run(cluster, 1, "for_agents", build_config(None, short_run))
+    options = "--agent my_agents.Neighbour --agents_per_actor 3 --steps 100000"
+    with Deploy(cluster, options, run="for_agents") as deploy:
         deploy.undisturbed(50)
         assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
         deploy.signal("TERM")
