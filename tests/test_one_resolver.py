@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 import json
+from copy import deepcopy
 from functools import partial
 from types import SimpleNamespace
 
@@ -66,7 +67,13 @@ FORMS = {
     "subclass that calls its base": Delegating(),
     "resolver of a resolver": ConflictResolver(ByWeight()),
 }
-each_form = pytest.mark.parametrize("resolver", FORMS.values(), ids=FORMS)
+each_form = pytest.mark.parametrize("resolver", FORMS, indirect=True)
+
+
+@pytest.fixture
+def resolver(request):
+    """Return a new copy of a form, since an instance that has counted calls can no longer be stored."""
+    return deepcopy(FORMS[request.param])
 
 
 @pytest.fixture(autouse=True)

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.runtime.report import Deployed
+    from camac_dra.models.run_status import TrainingStatus
     from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
     from camac_dra.utils.shop import Schedule
@@ -149,7 +150,6 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
     display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
-    from camac_dra.models.run_status import TrainingStatus, training_status
 
     config, request = _build_request(args, overrides)
     shop_request = load_entry_point("shop_request")
@@ -162,13 +162,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         config = _with_files(args, overrides, config)
         if args.plant is not None and args.policy is not None:
             shop_request.check_rule(config, args.policy)
-    # Read this now, since a run that goes on may delete the checkpoint.
-    is_trained = args.policy is None and request.checkpoint is not None
-    status = (
-        training_status(Path(str(request.checkpoint)))
-        if is_trained
-        else TrainingStatus(args.policy or args.agent)
-    )
+    status = _policy_status(args, request)  # now, since a run that goes on may delete the checkpoint
     if shop is None:
         print_data_notes(config, trains=False)
     with _log_folder(args.log, config, request) as log:
@@ -194,6 +188,14 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
     if request.address:
         print_location(log)
     return deployment_exit_code(deployed)
+
+
+def _policy_status(args: argparse.Namespace, request: Request) -> TrainingStatus:
+    from camac_dra.models.run_status import TrainingStatus, training_status
+
+    if args.policy or request.checkpoint is None:
+        return TrainingStatus(args.policy or args.agent)
+    return training_status(Path(request.checkpoint))
 
 
 def _log_folder(chosen: str | None, config: Config, request: Request) -> AbstractContextManager[Path]:

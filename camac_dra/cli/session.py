@@ -76,7 +76,9 @@ def resumable_path(path: str) -> str:
 
 def uses_stored_config(args: argparse.Namespace) -> bool:
     """Return whether the options select the configuration that a checkpoint stores."""
-    return args.checkpoint is not None and args.config is None and args.size is None
+    from camac_dra.models.checkpoint_config import keeps_stored_config
+
+    return args.checkpoint is not None and keeps_stored_config(args.config, args.size)
 
 
 def resolve_checkpoint_and_config(

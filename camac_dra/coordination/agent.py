@@ -7,7 +7,7 @@ import inspect
 import logging
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -16,11 +16,12 @@ import numpy as np
 from camac_dra.coordination.agent_policy import make_policy
 from camac_dra.coordination.deployed_environment import DeployedEnvironment
 from camac_dra.coordination.message_bus import Envelope, MessageBus, default_bus, warn_of_bypassed_override
+from camac_dra.coordination.message_handler import call_handler
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import Fixed, accepts, overridden_methods
+from camac_dra.utils.customisation import Fixed, overridden_methods
 from camac_dra.utils.errors import (
     AgentError,
     BusClosedError,
@@ -335,32 +336,17 @@ class Agent:
                 ``max_queue_size``.
         """
         envelopes = self.bus.receive_envelopes(self.agent_id, max_messages, timeout)
-        if envelopes:
-            receive = self._message_receiver()
-            for envelope in envelopes:
-                self._deliver_envelope(envelope, receive)
+        for envelope in envelopes:
+            self._deliver_envelope(envelope)
         return len(envelopes)
 
-    def _message_receiver(self) -> Callable[[dict[str, Any], str], Any]:
-        """Return `receive_message` as a function of a message and its sender, whatever its signature."""
-        receive: Any = self.receive_message
-        names = list(inspect.signature(receive).parameters)
-        if names[:2] in (["sender_id", "message"], ["sender", "message"]):
-            return lambda message, sender: receive(sender, message)
-        if accepts(receive, {}, ""):
-            return receive
-        keyword = "sender" if "sender" in names else "sender_id"
-        if accepts(receive, {}, **{keyword: ""}):
-            return lambda message, sender: receive(message, **{keyword: sender})
-        return lambda message, sender: receive(message)
-
-    def _deliver_envelope(self, envelope: Envelope, receive: Callable[[dict[str, Any], str], Any]) -> None:
+    def _deliver_envelope(self, envelope: Envelope) -> None:
         self._envelope_sender = envelope.sender
         is_deployed = isinstance(self.env, DeployedEnvironment)  # a deployment reports errors itself
         received = self._counts["received"]
         try:
             with exit_as_error() if is_deployed else contextlib.nullcontext():
-                result = receive(envelope.message, envelope.sender)
+                result = call_handler(self.receive_message, envelope.message, envelope.sender)
             if inspect.iscoroutine(result):
                 result.close()
                 raise AgentError(

@@ -63,10 +63,9 @@ class ConflictResolver(Resolver):
             AllocationError: the strategy is unknown.
             ResourceError: a capacity is negative or NaN.
         """
-        if strategy is _WEIGHTED_RANDOM and isinstance(
-            type(self).strategy, str
-        ):  # a subclass may name another
-            strategy = type(self).strategy
+        class_strategy = type(self).strategy  # a subclass may name another
+        if strategy is _WEIGHTED_RANDOM and isinstance(class_strategy, str):
+            strategy = class_strategy
         self.strategy = load_mechanism(strategy)
         if not callable(self.strategy) and self.strategy not in STRATEGIES:
             check_one_of("strategy", self.strategy, self.get_available_strategies(), AllocationError)
@@ -109,8 +108,9 @@ class ConflictResolver(Resolver):
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
         capacity = [self.capacity_for(claims)]
-        mechanism = get_mechanism(self.strategy, (agents, resources[:1]))
-        strategy = mechanism if callable(self.strategy) else self.strategy
+        strategy = self.strategy
+        if callable(strategy):  # another resolver must see these IDs
+            strategy = get_mechanism(strategy, (agents, resources[:1]))
         rng = self._step_rng or self._rng
         granted = allocate(amounts, capacity, strategy, weights=np.array(weights), rng=rng)
         return dict(zip(agents, granted[:, 0].tolist(), strict=True))

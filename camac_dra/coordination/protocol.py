@@ -28,7 +28,6 @@ from camac_dra.utils.config.validation import validated, warn_once
 from camac_dra.utils.customisation import Default, accepts, overridden_methods
 from camac_dra.utils.errors import AllocationError, ProtocolError, check_instance, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.schema.resolver import describe_unused_mechanism
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)
@@ -185,8 +184,7 @@ class Protocol:
         return team, self.strategy, topology, topology.version
 
     def _warn_of_unused_choices(self, env: Environment) -> None:
-        config = env.core.config
-        if not config.has_auctions and (reason := describe_unused_mechanism(config.mechanism)):
+        if reason := env.core.config.describe_unused_mechanism():
             warn_once(f"environment.mechanism: {reason}. A Protocol takes it as its argument 'resolver'")
         if overridden_methods(env, Environment, ["step", "step_requests"]) == ["step"]:
             warn_once(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
+import ray
+
 from camac_dra.coordination.agent import Agent
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deploy import Request, deploy
@@ -13,6 +15,7 @@ from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.checkpoint_config import checkpoint_and_config
 from camac_dra.utils.cluster.ray_settings import job_address
 from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 
 
@@ -55,6 +58,11 @@ def deploy_agent(
         PlantError: the plant has failed for good.
         KeyboardInterrupt: Ctrl-C has stopped the deployment, after its current decision.
     """
+    if address is not None and ray.is_initialized():
+        raise ConfigurationError(
+            "address: cannot be used, because this process is already connected to Ray. Omit it to deploy "
+            "there, or call ray.shutdown() first"
+        )
     folder = None
     if checkpoint is None:
         settings = build_config(config, overrides)

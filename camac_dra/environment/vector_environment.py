@@ -43,7 +43,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
-from camac_dra.utils.schema.resolver import as_mechanism, describe_unused_mechanism
+from camac_dra.utils.schema.resolver import as_mechanism
 
 if TYPE_CHECKING:
     from camac_dra.utils.shop import Schedule
@@ -330,8 +330,7 @@ class VectorEnvironment:
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
         """Switch to another conflict resolver, in any form of ``environment.mechanism``, between episodes."""
         config = self.config.with_value("mechanism", as_mechanism(mechanism))
-        reason = describe_unused_mechanism(config.mechanism)
-        if reason is not None and self.agreement is not None and not config.has_auctions:
+        if self.agreement is not None and (reason := config.describe_unused_mechanism()):
             warn_once(f"environment.mechanism: {reason}")
         self._contention_model = ContentionModel(config, self.constraints)
         self.config = config

@@ -33,7 +33,7 @@ from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, re
 from camac_dra.models.deciding import Decider
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import Fixed
+from camac_dra.utils.customisation import Fixed, overridden_methods
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS
@@ -250,8 +250,5 @@ def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
 
     It does so if it overrides the method ``forward`` or ``outputs``, or if it has forward hooks.
     """
-    overridden = any(
-        getattr(getattr(model, name), "__func__", None) is not getattr(base, name)
-        for name in ("forward", "outputs")
-    )
-    return overridden or bool(model._forward_hooks or model._forward_pre_hooks)
+    overridden = overridden_methods(model, base, ("forward", "outputs"))
+    return bool(overridden or model._forward_hooks or model._forward_pre_hooks)

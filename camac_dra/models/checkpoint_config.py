@@ -16,6 +16,11 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 
+def keeps_stored_config(source: Source, size: str | None) -> bool:
+    """Return whether a checkpoint's own configuration applies, given the user's ``source`` and ``size``."""
+    return source is None and size is None
+
+
 def checkpoint_and_config(
     path: StrPath, source: Source, overrides: dict[str, Any], size: str | None = None, *, trust: bool = False
 ) -> tuple[Path, Config]:
@@ -34,7 +39,7 @@ def checkpoint_and_config(
     _check_no_training_settings(changed_overrides(text, name, overrides))
 
     def load_config(settings: dict[str, Any]) -> Config:
-        if source is None and size is None:
+        if keeps_stored_config(source, size):
             return saved_config(text, name, settings, trust=trust)
         if not changed_overrides(text, name, {"training.algorithm": AUCTION_PPO}):
             settings = {"environment.action_type": "priority", **settings}  # keep the actions of training

@@ -128,7 +128,7 @@ class Trainer:
         self._stop: Any = lambda: None
         self._core = env.core  # the core that the configuration matches_saved_model
         self._sequential = False  # whether to step ``env`` itself instead of a vector environment
-        # What the user's attributes held when last checked, to detect assignments
+        # The attributes' values at the last check, to detect assignments
         self._synced_model, self._synced_parameters = model, list(model.parameters())
         self._synced_config, self._synced_env = self.config, (env, env.core)
         self._synced_rate = getattr(model, "learning_rate", None)
@@ -139,7 +139,7 @@ class Trainer:
             self.env.core.agreement = make_agreement(self.config)
 
     def _sync_assignments(self) -> None:
-        """Apply or refuse what the user has assigned to the attributes of the trainer or of its model."""
+        """Apply or refuse the user's assignments to the attributes of the trainer or of its model."""
         if self.model is not self._synced_model:
             raise ModelError("trainer.model was replaced, which is not supported. Create a new Trainer")
         if not isinstance(self.config, Config):

@@ -53,7 +53,7 @@ class Fixed(Generic[Value]):
     """
 
     def __init__(self, remedy: str) -> None:
-        """``remedy`` is a sentence that says what to do instead."""
+        """``remedy`` is the warning's last sentence, which names the alternative."""
         self._remedy = remedy
 
     def __set_name__(self, owner: type, name: str) -> None:

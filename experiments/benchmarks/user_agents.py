@@ -192,7 +192,7 @@ def kills(quick: bool) -> list[dict[str, Any]]:
 
 
 def audit(logs: list[list[list[Any]]]) -> dict[str, int]:
-    """Return what the logs of all processes show of the messages."""
+    """Return the counts of sent, received, repeated and reordered messages in all logs."""
     sent = {tuple(event[1:]) for log in logs for event in log if event[0] == "sent"}
     received = [tuple(event[1:]) for log in logs for event in log if event[0] == "received"]
     disordered = 0  # or doubled within one process

@@ -54,7 +54,7 @@ def agent_arguments() -> dict[str, Any]:
 
 
 def in_team(one: Agent) -> Any:
-    """Coordinate the agent with a neighbour that writes to it, and return what both then know."""
+    """Coordinate the agent with a neighbour that writes to it, and return their messages and states."""
     other = Agent("agent_1", one.env, constant(9), bus=one.bus)
     protocol = Protocol()
     for number in range(2):
@@ -65,7 +65,7 @@ def in_team(one: Agent) -> Any:
 
 
 def known(one: Agent, call: Any) -> Any:
-    """Make a call after two other agents have published and written, and return what the agents know."""
+    """Make a call after two other agents have published and written, and return messages and states."""
     others = [Agent(name, one.env, constant(0), bus=one.bus) for name in ("agent_1", "agent_2")]
     for other in others:
         other.update_state(ONES)

@@ -223,7 +223,7 @@ constraints.call(
 
 
 class Steady(Dynamics):
-    """Every agent demands the same in each step, and is served what it is granted."""
+    """Every agent demands the same in each step, and is served its whole grant."""
 
     class Settings(Section):
         demand: float = 1.0

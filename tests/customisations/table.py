@@ -1,4 +1,4 @@
-"""The rows of the table of customisations, and the introspection that finds what they must cover.
+"""The rows of the table of customisations, and the introspection that lists the members to cover.
 
 A member is named ``method`` (an override), ``attribute`` (an assignment) or ``method(argument)``. A module of
 rows has a list ``SUBJECTS``, with one `Subject` per class.

@@ -22,6 +22,7 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import AgentError, ConfigurationError, WorkerStartError
 from tests.deployment.own_agents import Broken, Greedy, Plain, agents_of, local_deployment
 from tests.deployment.small_deployments import (
@@ -130,6 +131,31 @@ class Nudging(Agent):
 def test_changed_observation_keeps_the_learned_messages_of_the_others(kind):
     config, policy = problem(kind)
     np.testing.assert_allclose(grants(Nudging, config, policy, 8), grants(Plain, config, policy, 8))
+
+
+class RotaPlant(SimulatedPlant):
+    """One agent after another is absent for two steps."""
+
+    def observe(self):
+        state = super().observe()
+        state.present[state.step // 2 % 4] = False
+        return state
+
+
+def test_absent_agent_gets_its_messages_but_does_not_act_and_keeps_its_hidden_state():
+    class Greeting(Agent):
+        def act(self, observation):
+            self.bus.broadcast(self.id, {})
+            return super().act(observation)
+
+    config, policy = problem("recurrent")
+    results = []
+    for agent in (None, Greeting):
+        with local_deployment(agent, config, policy, 2, RotaPlant(config.environment, 3)) as deployment:
+            results.append([deployment.step().grants for _ in range(8)])
+    np.testing.assert_array_equal(*results)
+    first = agents_of(deployment)["agent_0"]
+    assert (first.get_status()["decisions"], len(first.messages)) == (6, 16)
 
 
 def test_own_recurrent_model_forgets_each_episode():
@@ -261,6 +287,7 @@ def test_constructor_must_keep_the_deployments_bus_and_call_the_base_class():
 
 
 def test_misspelt_override_and_waiting_in_poll_get_warnings(caplog):
+    warn_once.cache_clear()
     load_agent_class(type("Misspelt", (Agent,), {"action": lambda self, observation: 0}), has_model=True)
     assert "Misspelt overrides no method of Agent, so its action will not be called" in caplog.text
     with local_deployment(
@@ -268,6 +295,16 @@ def test_misspelt_override_and_waiting_in_poll_get_warnings(caplog):
     ) as deployment:
         deployment.step()
     assert "a deployed agent does not wait" in caplog.text
+
+
+def test_timeout_of_a_send_gets_a_warning(caplog):
+    def act(self, observation):
+        return int(self.bus.send(self.id, "agent_0", {}, timeout=1.0))
+
+    warn_once.cache_clear()
+    with local_deployment(type("Waiting", (Agent,), {"act": act}), make_config()) as deployment:
+        deployment.step()
+    assert "timeout: a deployed agent does not wait" in caplog.text
 
 
 class Demanding(Greedy):

@@ -18,7 +18,7 @@ from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.user_agents.deployment import UserAgentDeployment
 from camac_dra.deployment.runtime.user_agents.host import NoPolicy
 from camac_dra.run import main
-from camac_dra.utils.errors import FleetError, ProtocolError
+from camac_dra.utils.errors import ConfigurationError, FleetError, ProtocolError
 from tests.deployment.own_agents import Numbering, read_events
 from tests.deployment.small_deployments import PROBLEM, make_config
 
@@ -95,6 +95,11 @@ def test_error_of_the_constructor_shows_its_traceback():
         FleetError, match=r"(?s)of agent_0 raised:\nTraceback.*on_ray.py.*OSError: no licence$"
     ):
         deploy_agent(Unbuildable, agents_per_actor=10)
+
+
+def test_address_is_refused_in_a_process_that_is_connected_already():
+    with pytest.raises(ConfigurationError, match="address: cannot be used, because this process is already"):
+        deploy_agent(Numbering, address="127.0.0.1:9")
 
 
 def test_protocol_names_the_function_for_actor_handles():

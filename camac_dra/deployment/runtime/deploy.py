@@ -154,13 +154,19 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             stack.callback(_close_store, learning, failures)
         if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, folder)
-        writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
         omitted = omitted_tags(task.curves(), shadow=request.options.shadow)
-        report = Reporter(say, steps, learning, writer, omitted)
-        outputs = {"report": report, "say": say, "folder": folder, "learning": learning}
-        deployment = stack.enter_context(
-            start(plant, policy, config.coordination, request.options, **outputs)
+        report = Reporter(say, steps, learning, _open_events(folder, stack), omitted)
+        deployment = start(
+            plant,
+            policy,
+            config.coordination,
+            request.options,
+            report=report,
+            say=say,
+            folder=folder,
+            learning=learning,
         )
+        stack.enter_context(deployment)
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
         grants: list[np.ndarray] = []
         if learning is not None and learning.is_fresh and _is_trial(config, request):
@@ -211,8 +217,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         say(f"The fallback for dead or late agents: {plant.baseline_name or DEFAULT_ACTION}")
         stack.enter_context(ray_session(1, check_memory=config.training.check_memory))
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
-        writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        report = Reporter(say, steps, None, writer)
+        report = Reporter(say, steps, None, _open_events(folder, stack))
         deployment = stack.enter_context(
             ThirdPartyDeployment(
                 plant, policy, config.coordination, options, report=report, say=say, folder=folder
@@ -244,6 +249,10 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             raise CapabilityError(
                 f"{name}: cannot be used with environment.factory, because {_ALLOCATION_OPTIONS[name]}"
             )
+
+
+def _open_events(folder: Path | None, stack: ExitStack) -> EventWriter | None:
+    return None if folder is None else stack.enter_context(closing(EventWriter(folder)))
 
 
 def _deployment_class(request: Request) -> Callable[..., Deployment]:

@@ -54,7 +54,7 @@ class HostSpec:
     faults: MessageFaults | None = None
     learning: OnlineSettings | None = None  # None: the weights are frozen
     learned: LearnerState | None = None  # learner state to resume from
-    host: Callable[..., Host] | None = None  # builds what an `AgentActor` runs
+    host: Callable[..., Host] | None = None  # the factory of an `AgentActor`'s host
 
 
 class Host(ABC):

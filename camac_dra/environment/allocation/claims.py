@@ -60,14 +60,11 @@ class _ClaimFunction:
     ) -> FloatArray:
         grants = np.full(requests.shape, np.inf)
         capacity = np.broadcast_to(capacity, (len(requests), *capacity.shape[1:]))
-        is_lottery = self._resolver.strategy == "weighted_random"
+        is_lottery = self._resolver._is_lottery
         for env in range(len(requests)):
-            # The step's lottery seeds the draws, so that a repeated call gives the same grants.
-            rng = (
-                np.random.default_rng(order[env].view(np.uint32))
-                if is_lottery and order is not None
-                else None
-            )
+            rng = None
+            if is_lottery and order is not None:  # seeded by the step, so that a repeated call agrees
+                rng = np.random.default_rng(order[env].view(np.uint32))
             for group, (start, end) in enumerate(pairwise(groups.starts)):
                 agents = groups.pair_agents[start:end]
                 if order is not None and not is_lottery:

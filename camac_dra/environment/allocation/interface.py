@@ -128,7 +128,7 @@ def is_deterministic(strategy: str | Callable[..., Any]) -> bool:
     """
     strategy = load_mechanism(strategy)
     get_mechanism(strategy)
-    return (strategy.strategy if isinstance(strategy, Resolver) else strategy) != "weighted_random"
+    return not (strategy._is_lottery if isinstance(strategy, Resolver) else strategy == "weighted_random")
 
 
 def allocate(

@@ -184,7 +184,7 @@ def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
 
 
 def warn_of_late_settings(config: Config, previous: Config) -> None:
-    """Warn if an assigned ``config`` changes what the networks, optimiser or buffer were built from."""
+    """Warn if an assigned ``config`` changes the settings of the existing networks, optimiser or buffer."""
     for path in _BUILT_FROM:
         if attrgetter(path)(config) != attrgetter(path)(previous):
             warn_once(f"{path} was changed after the Trainer was built from it. Create a new Trainer")

@@ -370,7 +370,7 @@ def unimportable_functions(config: Config) -> list[str]:
 
 
 def describe_unsaved_code(setting: str) -> str:
-    """Return the warning that a saved configuration lacks the code in ``setting``, and what to do."""
+    """Return the warning that a saved configuration lacks the code in ``setting``, with the remedy."""
     return (
         f"the function set as {setting} cannot be imported. Move the function to an importable module. A "
         "ConflictResolver with arguments must be a variable there. Then pass "

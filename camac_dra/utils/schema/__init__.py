@@ -39,7 +39,6 @@ from camac_dra.utils.schema.model import (
     required_settings,
 )
 from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
-from camac_dra.utils.schema.resolver import describe_unused_mechanism
 from camac_dra.utils.schema.training import TrainingConfig
 
 
@@ -197,8 +196,8 @@ class Config(Section):
 
     def _unused_mechanism(self) -> dict[str, str]:
         """Return the reason, by path, if a protocol leaves the mechanism unused. It is not reset."""
-        reason = describe_unused_mechanism(self.environment.mechanism)
-        if reason is None or self.agreement is None or self.environment.has_auctions:
+        reason = self.environment.describe_unused_mechanism()
+        if reason is None or self.agreement is None:
             return {}
         is_alias = self.coordination.conflict_resolver is not None
         return {"coordination.conflict_resolver" if is_alias else "environment.mechanism": reason}

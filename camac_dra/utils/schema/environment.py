@@ -498,6 +498,16 @@ class EnvironmentConfig(ForeignProblem):
         """Whether a request of any size is a bid for the agent's maximum request."""
         return self.mechanism == "highest_bid" or self.has_custom_auction
 
+    def describe_unused_mechanism(self) -> str | None:
+        """Return the warning for a ``mechanism`` that has no conflict to resolve after an agreement."""
+        if self.has_auctions or self.mechanism in ("proportional", "whole"):  # the default, or no division
+            return None
+        name = getattr(self.mechanism, "__qualname__", None) or shown(self.mechanism)
+        return (
+            f"{name} does not decide who gives way, because the protocol has already made the requests fit. "
+            "Set coordination.objective instead, or use no protocol"
+        )
+
     def auction_faults(self, reason: str) -> Iterator[tuple[str, str]]:
         """Yield (path, message) if conflicts are not auctions without contention; see `must_have`."""
         if self.contention:

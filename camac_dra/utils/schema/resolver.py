@@ -12,13 +12,10 @@ from typing import Any
 import numpy as np
 
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema.base import shown
 
 Conflict = tuple[str, str, float, float]
 """(agent, resource, requested amount, weight of the agent)."""
 
-# These also change requests that fit the capacity, or change nothing by default.
-_MECHANISMS_WITH_AGREEMENT = ("proportional", "whole", "highest_bid")
 _NO_OPTIONS = {"_step_capacity", "_step_rng", "_has_default_options"}
 
 
@@ -37,6 +34,10 @@ class Resolver(ABC):
     def _as_mechanism(self) -> str | Callable[..., Any]:
         """Return the strategy if that alone decides, and otherwise this object."""
 
+    @property
+    def _is_lottery(self) -> bool:
+        return bool(self.strategy == "weighted_random")
+
     @contextmanager
     def _with_capacity(
         self, capacity: Mapping[str, float], rng: np.random.Generator | None
@@ -50,7 +51,7 @@ class Resolver(ABC):
 
     @cached_property
     def _has_default_options(self) -> bool:
-        """Whether its class, called without arguments, gives this resolver as it was when first used."""
+        """Whether its class, called without arguments, gives this resolver as it was when first converted."""
         return not changed_options(self)
 
 
@@ -93,14 +94,3 @@ def as_mechanism(resolver: Any) -> Any:
 def storable_form(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the class of a `Resolver` that its class can rebuild, and anything else unchanged."""
     return type(function) if isinstance(function, Resolver) and function._has_default_options else function
-
-
-def describe_unused_mechanism(mechanism: Any) -> str | None:
-    """Return a warning if the agents' agreement leaves ``mechanism`` no conflict to resolve."""
-    if mechanism in _MECHANISMS_WITH_AGREEMENT:
-        return None
-    name = getattr(mechanism, "__qualname__", None) or shown(mechanism)
-    return (
-        f"{name} does not decide who gives way, because the protocol has already made the requests fit. Set "
-        "coordination.objective instead, or use no protocol"
-    )

@@ -31,6 +31,11 @@ def _refused(name: str, reason: str) -> Callable[..., NoReturn]:
     return refuse
 
 
+def _warn_of_waiting(timeout: float | None) -> None:
+    if timeout:
+        warn_once("timeout: a deployed agent does not wait, since messages travel between its decisions")
+
+
 _BY_RECEIVE_MESSAGE = "its messages go to receive_message before it acts"
 _BY_DEPLOYMENT = "the deployment manages the bus"
 
@@ -82,12 +87,14 @@ class AgentBus(MessageBus):
             UnknownAgentError: the recipient is not one of the agents.
             MessageError: the message is not a dict, cannot be pickled or is too large.
         """
+        _warn_of_waiting(timeout)
         return self._batches.add(self._encode_for(sender_id, recipient_id, message))
 
     def send_many(
         self, sender_id: str, items: Sequence[tuple[str, dict[str, Any]]], *, timeout: float | None = None
     ) -> list[bool]:
         """Queue (recipient, message) pairs as `send` does, or none if one is invalid."""
+        _warn_of_waiting(timeout)
         rows = check_rows("items:", items, ("recipient", "message"), BusArgumentError)
         messages = [self._encode_for(sender_id, recipient, message) for recipient, message in rows]
         return [self._batches.add(message) for message in messages]
@@ -113,8 +120,7 @@ class AgentBus(MessageBus):
     ) -> list[Envelope]:
         """Return the unread messages of this decision at once, since no others can arrive in it."""
         self._check_own(agent_id)
-        if timeout:
-            warn_once("poll: a deployed agent does not wait, since messages arrive between its decisions")
+        _warn_of_waiting(timeout)
         envelopes: list[Envelope] = []
         while self.inbox and len(envelopes) != max_messages:
             sender, _, payload = self.inbox.popleft()

@@ -12,7 +12,7 @@ from camac_dra.coordination.bus.outbox import MAX_MESSAGE_BYTES
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.user_agents.receipts import Batch, BatchId, Briefing, Receipt
 
-_FRAMING_BYTES = 64  # an upper bound on what pickle adds to a message in a batch, besides the two IDs
+_FRAMING_BYTES = 64  # an upper bound on pickle's overhead per message, without the two IDs
 _MAX_BATCH_BYTES = MAX_MESSAGE_BYTES - 1024
 _NO_MESSAGES = pickle.dumps([])
 

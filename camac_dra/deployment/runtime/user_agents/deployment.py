@@ -46,9 +46,6 @@ def load_agent_class(agent: str | Callable[..., Agent], *, has_model: bool) -> C
         raise ConfigurationError(
             f"--agent: must be a subclass of camac_dra.coordination.Agent, got {shown(make_agent)}"
         )
-    for name in ("act", "receive_message"):
-        if inspect.iscoroutinefunction(getattr(kind, name)):
-            raise ConfigurationError(f"--agent: {kind.__name__}.{name} is never awaited. Remove its 'async'")
     arguments = ("agent_id", "env", "model")
     if not (accepts(make_agent, *arguments) or accepts(make_agent, *arguments, bus=None)):
         raise ConfigurationError(

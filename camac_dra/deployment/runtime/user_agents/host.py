@@ -45,7 +45,7 @@ class NoPolicy:
 
 @dataclass(frozen=True)
 class AgentSpec:
-    """What a process needs to build a user's agents, besides its `HostSpec`."""
+    """The class and observation space of a user's agents, which complete a process's `HostSpec`."""
 
     make_agent: Callable[..., Agent]
     observation_space: spaces.Box

@@ -54,7 +54,7 @@ class OutputRecorder:
 
     @contextmanager
     def capturing(self) -> Iterator[None]:
-        """Record what is printed within the block."""
+        """Capture stdout and stderr within the block."""
         with redirect_stdout(self._stdout), redirect_stderr(self._stderr):
             yield
 

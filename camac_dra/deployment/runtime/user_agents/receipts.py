@@ -27,7 +27,7 @@ class Batch(NamedTuple):
 
 @dataclass(frozen=True)
 class Briefing:
-    """What a process must know about messages for one decision."""
+    """A process's delivery instructions for one decision."""
 
     decision: int  # counts all decisions of the deployment
     due: frozenset[BatchId] = frozenset()  # to deliver now
@@ -39,7 +39,7 @@ class Briefing:
 
 @dataclass
 class Receipt:
-    """What a process did with messages in one decision."""
+    """A process's report of the batches that it sent and read in one decision."""
 
     sent: dict[int, Batch] = field(default_factory=dict)  # by receiving process
     read: list[BatchId] = field(default_factory=list)
