@@ -324,6 +324,7 @@ _ADDED_SETTINGS = (
     "training.agent_ids",
     "training.clip_reward_outliers",
     "training.initial_checkpoint",
+    "training.check_workers",
     "training.rollouts_per_problem",
     "training.scale_by_problem",
     "training.switch_cost",

@@ -133,6 +133,12 @@ class TrainingConfig(Section):
         "with --trust, so repeat the setting for resume, evaluate and deploy.",
         resumable=True,
     )
+    check_workers: bool = setting(
+        True,
+        "Before training, stop if a worker plays a short episode differently from the main process, given "
+        "the same seed and actions. Set it to false to allow the difference.",
+        resumable=True,
+    )
 
     batch_size: Count = setting(
         2048,
