@@ -8,7 +8,7 @@ from typing import Any
 
 from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
 from camac_dra.models.policy_loading import changed_overrides, saved_config
-from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.config.config_loader import ConfigLoader, Source, apply_overrides, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS
@@ -27,7 +27,7 @@ def checkpoint_and_config(
     """Return the best checkpoint at ``path``, and its stored configuration with ``overrides``.
 
     A ``source`` or ``size`` replaces the stored configuration, except for the agents' kind of actions and
-    observations.
+    observations. An override of the environment's options also replaces the test's own value for that option.
 
     Raises:
         CheckpointError: there is no checkpoint, or it names code that is not trusted.
@@ -51,7 +51,28 @@ def checkpoint_and_config(
         bidding = trained.bidding or "queue"
         if trained.type == "market" and bidding != config.model.bidding:  # keep the observations of training
             config = load_config({**overrides, "model.bidding": bidding})
-    return folder, config
+    asked_for = overrides if trust else changed_overrides(text, name, overrides)  # repeats only trust code
+    return folder, _with_overridden_test(config, asked_for)
+
+
+def _with_overridden_test(config: Config, overrides: dict[str, Any]) -> Config:
+    """Apply the overrides of ``factory_options``, or of a scenario's options, to the test's options too."""
+    given = apply_overrides({}, overrides).get("environment") or {}
+    problem = config.environment
+    if problem.test_options:
+        test = _overridden(problem.test_options, given.get("factory_options"), given.get("test_options"))
+        return config.with_value("environment.test_options", test)
+    if "evaluation" in (options := problem.dynamics.options):
+        own = (given.get("dynamics") or {}).get("options") or {}
+        test = _overridden(options["evaluation"], own, own.get("evaluation"))
+        return config.with_value("environment.dynamics.options", {**options, "evaluation": test})
+    return config
+
+
+def _overridden(test: dict[str, Any], general: Any, for_test: Any) -> dict[str, Any]:
+    """Return the ``test``'s options with the ``general`` overrides, and then with those ``for_test``."""
+    shadowed = {key: value for key, value in (general or {}).items() if key in test}
+    return ConfigLoader.merge_configs(ConfigLoader.merge_configs(test, shadowed), for_test or {})
 
 
 def _check_no_training_settings(overrides: dict[str, Any]) -> None:

@@ -23,7 +23,7 @@ from camac_dra.training.rollout.credit import Outcomes, RewardCredit
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment import rllib_apis
-from tests.environment.other_apis import Keyed, make_keyed
+from tests.environment.other_apis import Keyed, Nim, make_keyed
 from tests.environment.rllib_apis import TWO, Scripted
 
 APIS = "tests.environment.rllib_apis"
@@ -245,10 +245,90 @@ def test_termination_outlasts_steps_without_actors():
     assert results[0].terminated.tolist() == [[True, False, False]]
 
 
-@pytest.mark.parametrize(("first", "flags"), [("ab", {}), ("abc", GO_ON)])
-def test_episode_ends_when_all_agents_are_done(first, flags):
-    simulator, _ = play(("", {}, {**dict.fromkeys(first, True), **flags}, {}), first=first)
-    assert simulator.acted == [first]
+ALL_DONE = dict.fromkeys("abc", True) | GO_ON
+
+
+def test_episode_without_all_ends_when_its_agents_are_done():
+    simulator, _ = play(("", {}, {"a": True, "b": True}, {}), first="ab")
+    assert simulator.acted == ["ab"]
+
+
+@pytest.mark.parametrize("idle_flags", [GO_ON, {}])
+def test_episode_goes_on_without_agents_until_the_simulator_ends_it(idle_flags, caplog):
+    simulator, results = play(
+        ("", {"a": 1}, ALL_DONE, {}),
+        ("", {"a": 2}, idle_flags, {}),
+        ("b", {}, GO_ON, {}),
+        ("", {"b": 4}, {"b": True, **GO_ON}, {}),
+        ("", {"b": 8}, GO_ON, END),
+    )
+    assert simulator.acted == ["abc", "", "", "b", ""]
+    assert [result.rewards[0].tolist() for result in results] == [[3, 0, 0], [0, 12, 0]]
+    assert [result.terminated[0].tolist() for result in results] == [[1, 1, 1], [0, 1, 0]]
+    assert not caplog.text
+
+
+def test_simulator_that_never_sets_all_ends_with_its_last_agent_after_a_bounded_wait(monkeypatch, caplog):
+    warn_once.cache_clear()
+    for name, value in (("MAX_IDLE_STEPS", 50), ("SHORT_WAIT", 5), ("_never_ending", set())):
+        monkeypatch.setattr(gymnasium_envs, name, value)
+    for wait in (50, 5):
+        simulator, (result,) = play(("", {"a": 1}, ALL_DONE, {}))
+        assert (len(simulator.acted), result.rewards.tolist()) == (1 + wait, [[1, 0, 0]])
+    assert "while '__all__' is false, but further steps brought no agent back" in caplog.text
+
+
+def test_simulator_that_cannot_go_on_ends_with_its_last_agent(caplog):
+    class Finished(Scripted):
+        def step(self, action_dict):
+            return super().step({"a": action_dict["a"]})
+
+    steps = [("c", {"a": 1}, {"a": True, "b": True, **GO_ON}, {"c": True, **GO_ON})]
+    env = ForeignVectorEnvironment(partial(Finished, {"steps": steps}))
+    env.reset()
+    result = env.step(np.zeros((1, 3), int))
+    assert (result.terminated.tolist(), result.truncated.tolist()) == ([[1, 1, 0]], [True])
+    assert "further steps raised KeyError ('a')" in caplog.text
+
+
+def test_metrics_cover_the_idle_steps_before_the_first_and_after_the_last_agent():
+    steps = [("", {}, GO_ON, {}), ("abc", {}, GO_ON, {}), ("", {}, ALL_DONE, {}), ("", {}, END, {})]
+    env = ForeignVectorEnvironment(partial(Scripted, {"first": "", "steps": steps}), metrics={"time": "sum"})
+    env.reset()
+    assert env.step(np.zeros((1, 3), int)).episodes[0]["info/time"] == 1 + 2 + 3 + 4
+
+
+def test_parallel_env_that_ends_while_all_is_false_is_named(caplog):
+    simulator = simple_spread_v3.parallel_env(max_cycles=1)
+    step = simulator.step
+
+    def step_with_all(actions):
+        observations, rewards, terminations, truncations, infos = step(actions)
+        return observations, rewards, {**terminations, **GO_ON}, truncations, infos
+
+    simulator.step = step_with_all
+    env = ForeignVectorEnvironment(lambda: simulator)
+    env.reset()
+    assert env.step(np.zeros((1, 3), int)).done.all()
+    assert "ends when no agent is left, although '__all__' is false" in caplog.text
+
+
+def test_turn_based_game_goes_on_if_players_join_in_the_turn_of_the_last_finished_one():
+    class Rematch(Nim):
+        games = 1
+
+        def step(self, action):
+            if action is not None:
+                super().step(action)
+            elif self.games < 3:
+                self.games += 1
+                self.reset()
+            else:
+                self._was_dead_step(action)
+
+    env = ForeignVectorEnvironment(partial(Rematch, 2), autoreset=False)
+    env.reset()
+    assert [bool(env.step(np.ones((1, 2), int)).done[0]) for _ in range(3)] == [False, False, True]
 
 
 def test_steps_without_actors_are_skipped_and_their_rewards_count():

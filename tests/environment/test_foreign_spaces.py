@@ -7,6 +7,8 @@ from typing import Any
 import numpy as np
 import pytest
 from gymnasium import spaces
+from ray.rllib.utils.spaces.repeated import Repeated
+from ray.rllib.utils.spaces.simplex import Simplex
 
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.utils.errors import ConfigurationError
@@ -163,3 +165,38 @@ def test_masks_of_the_wrong_shape_are_rejected(space: Any, mask: Any) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [space] * 2)
     with pytest.raises(ConfigurationError, match=r"'action_mask' of 'b' has shapes .* one entry per action"):
         common.mask_of(1, LINE.sample(), {"action_mask": mask})
+
+
+@pytest.mark.parametrize(
+    ("small", "allowed"),
+    [
+        (spaces.MultiDiscrete([2, 3, 2]), [2, 3, 2]),
+        (spaces.MultiDiscrete([[2], [3]], start=[[5], [-1]]), [2, 3, 1]),
+        (spaces.Discrete(3), [3, 1, 1]),
+        (spaces.MultiBinary(2), [2, 2, 1]),
+        (spaces.Dict(pick=spaces.Tuple([spaces.Discrete(3), LINE])), [3, 1, 1]),
+        (spaces.Box(0, 9, (2,), np.int64), [1, 1, 1]),
+    ],
+    ids=str,
+)
+def test_padded_choices_are_masked(small: Any, allowed: list[int]) -> None:
+    common = CommonSpaces(NAMES, [LINE] * 2, [small, spaces.MultiDiscrete([4, 2, 3])])
+    assert common.masks.reshape(2, 3, 4).sum(-1).tolist() == [allowed, [4, 2, 3]]
+
+
+def test_own_mask_leaves_the_padding_masked() -> None:
+    common = CommonSpaces(NAMES, [LINE] * 2, [spaces.MultiDiscrete([2]), spaces.MultiDiscrete([3, 3])])
+    assert common.mask_of(0, None, {"action_mask": [0, 1]}).tolist() == [0, 1, 0, 1, 0, 0]
+
+
+@pytest.mark.parametrize(
+    "space", [Repeated(LINE, 3), Simplex((3,)), spaces.Space(), spaces.Sequence(LINE), None], ids=str
+)
+def test_unsupported_space_is_refused_wherever_it_stands(space: Any) -> None:
+    nested = [] if space is None else [spaces.Tuple([space]), spaces.Dict(action_mask=space, obs=LINE)]
+    for observation in (space, *nested):
+        with pytest.raises(ConfigurationError, match="observation space of 'b' must have a fixed size"):
+            CommonSpaces(NAMES, [LINE, observation], [spaces.Discrete(2)] * 2)
+    if not isinstance(space, Simplex):
+        with pytest.raises(ConfigurationError, match="action space of 'b' must be Discrete"):
+            CommonSpaces(NAMES, [LINE] * 2, [LINE, space])

@@ -83,6 +83,18 @@ def test_an_own_end_at_the_limit_is_no_cut(path: str, options: dict, length: int
     assert own_end.find_cut_off(short, 3, 3) == CutOff(3, 3, length - 1, True, length)
 
 
+@pytest.mark.parametrize(
+    ("more_steps", "more_lengths", "length"), [(2, 2, STEPS), (1, 2, None), (2, 1, None)]
+)
+def test_the_search_for_an_own_end_takes_a_fixed_number_of_steps(
+    more_steps: int, more_lengths: int, length: int | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in (("MORE_STEPS", more_steps), ("MORE_LENGTHS", more_lengths), ("_lengths", {})):
+        monkeypatch.setattr(own_end, name, value)
+    factory = ForeignFactory("tests.training.gate.Gate", {"config": {"end": "terminated"}}, 1)
+    assert own_end.find_cut_off(factory, 3, 3) == CutOff(3, 3, 1, length is not None, length)
+
+
 def test_a_turn_based_game_is_cut_off_only_before_its_end() -> None:
     pytest.importorskip("pettingzoo")
     game = "pettingzoo.make", {"env_type": "aec", "id": "classic/tictactoe-v3"}

@@ -19,7 +19,7 @@ from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.third_party.competition import comparable_score
+from camac_dra.training.evaluation.third_party.competition import comparable_score, find_sides
 from camac_dra.training.evaluation.third_party.foreign import RandomPolicy, run_baseline, run_policy
 from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.training.studies.benchmark import earned
@@ -103,15 +103,56 @@ def reduced(reduction, *steps):
     return metrics.finish(0)["info/x"]
 
 
-@pytest.mark.parametrize(("reduction", "expected"), [("last", 6.5), ("sum", 7.0), ("mean", 6.0)])
-def test_each_agent_is_reduced_over_its_own_steps_and_then_averaged(reduction, expected):
+@pytest.mark.parametrize(
+    ("reduction", "expected"), [("last", 6.5), ("sum", 7.0), ("mean", 6.0), ("total", 14.0)]
+)
+def test_each_agent_is_reduced_over_its_own_steps_and_then_combined(reduction, expected):
     steps = [{"a": {"x": True}, "b": {"x": np.array([10.0])}}, {"a": {"x": 3}, "b": {}}, {"a": None}]
     assert reduced(reduction, *steps) == expected
 
 
 @pytest.mark.parametrize("common", [{"x": 5}, {"__common__": {"x": 5}}])
-def test_a_common_value_takes_precedence(common):
-    assert reduced("sum", {"a": {"x": 100}, **common}, common) == 10
+@pytest.mark.parametrize("reduction", ["sum", "total"])
+def test_a_common_value_takes_precedence(common, reduction):
+    assert reduced(reduction, {"a": {"x": 100}, **common}, common) == 10
+
+
+def test_a_total_without_values_is_zero(caplog):
+    assert reduced("total", {"a": {}}) == 0
+    assert "had 'x' in its infos, so its total is 0" in caplog.text
+
+
+def compared(reduction, **revenues):
+    """Return the comparison of one episode per policy, given the revenue of each agent that reports one."""
+    rows = []
+    for name, by_agent in revenues.items():
+        metrics = InfoMetrics({"x": reduction}, "ab", 1)
+        metrics.add(0, {agent: {"x": value} for agent, value in zip("ab", by_agent, strict=False)})
+        metrics.finish(0)
+        rows.append(
+            EpisodeReturns(name, ["a", "b"], np.ones((1, 2)), np.ones(1), {"x": metrics.by_agent[:, 0]})
+        )
+    return ForeignComparison(rows, 1, 0, score_metric=ScoreMetric("x", "max"))
+
+
+def test_a_total_ranks_changing_teams_and_a_mean_over_them_gets_a_caveat():
+    total, mean = (compared(each, trained=[1], one=[3], both=[3, 2]) for each in ("total", "sum"))
+    assert (total.verdict.baseline, total.verdict.lead, total.caveats()) == ("both", -4, [])
+    assert mean.verdict.baseline == "one"
+    assert "x is a mean over the 1 to 2 agents that report it" in mean.caption()
+    assert compared("sum", trained=[1, 1], both=[3, 2]).caveats() == []
+
+
+def test_equal_scores_for_all_policies_get_a_caveat():
+    (caveat,) = compared("sum", trained=[0], random=[0], rule=[0]).caveats()
+    assert "vector_index, which starts at 500" in caveat
+    assert compared("sum", trained=[0], random=[0], rule=[1]).caveats() == []
+
+
+def test_a_total_cannot_decide_a_competitive_game():
+    config = build_config(settings(metrics={"delay": "total"}, factory_options={"duel": True}))
+    with pytest.raises(ConfigurationError, match="a total adds up all sides"):
+        find_sides(config.environment)
 
 
 @pytest.mark.parametrize("placeholder", [None, np.nan])

@@ -39,6 +39,11 @@ _RESULT_FIELDS = {
     "step": ("observations", "rewards", "terminations", "truncations", "infos"),
 }
 _NO_AGENTS: Set[Hashable] = frozenset()
+_LIST_PRESENT_AGENTS = (DictEnvironment, TurnBasedGame)
+_ENDS_WITHOUT_AGENTS = (
+    f"a ParallelEnv's episode ends when no agent is left, although {ALL_AGENTS!r} is false. To go on without "
+    "agents, derive the class from RLlib's MultiAgentEnv"
+)
 
 ByAgent = Mapping[Hashable, Any]
 
@@ -117,7 +122,8 @@ class CheckedEnvironment:
 
     An agent is present if it is in ``env.agents`` and has not been terminated or truncated. A terminated or
     truncated agent may remain in ``env.agents``. Such an agent becomes present again only when a later step
-    reports it as neither terminated nor truncated. A `DictEnvironment` lists only present agents.
+    reports it as neither terminated nor truncated. Our wrappers of RLlib environments and turn-based games
+    list only present agents.
 
     The episode is over when no agent is present, or after ``max_steps``.
 
@@ -207,10 +213,12 @@ class CheckedEnvironment:
             earned = self._read_rewards(rewards, playing)
             terminated, truncated = self._read_ends(terminations, truncations)
             staying = self._listed_agents()
-            if (terminated or truncated or self._ended) and not isinstance(self.env, DictEnvironment):
+            if (terminated or truncated or self._ended) and not isinstance(self.env, _LIST_PRESENT_AGENTS):
                 unreported = self._ended - terminations.keys() - truncations.keys()
                 self._ended = (unreported | terminated | truncated).intersection(staying)
                 staying = [name for name in staying if name not in self._ended]
+                if not staying and ALL_AGENTS in terminations and ALL_AGENTS not in terminated | truncated:
+                    self._warn("idle", _ENDS_WITHOUT_AGENTS)
             cut = [name for name in playing if name in truncated] if truncated else []
             if self.steps == self._max_steps:
                 self.is_cut_off = (

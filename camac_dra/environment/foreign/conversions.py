@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Hashable
+from contextlib import nullcontext, suppress
 from typing import Any
 
 import gymnasium
 
 from camac_dra.environment.foreign.env_context import is_multi_agent_env
 from camac_dra.environment.foreign.gymnasium_envs import (
+    ALL_AGENTS,
     ByAgent,
     DictEnvironment,
     Step,
@@ -113,15 +115,26 @@ class TurnBasedGame:
         self.aec_env.close()
 
     def _begin_turn(self) -> ByAgent:
-        """Pass the turns of finished players, and return the observation of the next player to move."""
+        """Pass the turns of finished players, and return the observation of the next player to move.
+
+        New players may join in those turns, even after the last one has finished.
+        """
         game = self.aec_env
-        playing = [a for a in game.agents if not (game.terminations[a] or game.truncations[a])]
-        for _ in self.possible_agents:
-            if playing and game.agent_selection not in playing:
-                game.step(None)  # the API's way to remove a finished player
+        playing = self._playing()
+        with nullcontext() if playing else suppress(Exception):  # a finished game may not expect them
+            for _ in self.possible_agents:
+                if game.agents and game.agent_selection not in playing:
+                    game.step(None)  # the API's way to remove a finished player
+                    playing = self._playing()
         self.agents = [game.agent_selection] if playing else []
         self.waiting = [agent for agent in playing if agent != game.agent_selection]
         return {agent: game.observe(agent) for agent in self.agents}
+
+    def _playing(self) -> list[Hashable]:
+        game = self.aec_env
+        if game.terminations.get(ALL_AGENTS):
+            return []
+        return [agent for agent in game.agents if not (game.terminations[agent] or game.truncations[agent])]
 
     def _infos(self) -> ByAgent:
         return {agent: {**self.aec_env.infos.get(agent, {}), "active_agent": agent} for agent in self.agents}

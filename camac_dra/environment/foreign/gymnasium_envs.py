@@ -14,13 +14,18 @@ from camac_dra.environment.foreign.env_context import is_multi_agent_env
 from camac_dra.environment.foreign.info_metrics import MERGED_STEPS
 from camac_dra.environment.foreign.spaces import MASK
 from camac_dra.environment.foreign.values import copy_data, describe_value
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
 MAX_IDLE_STEPS = 100_000  # in a row, in which no agent acts
+SHORT_WAIT = 1_000  # idle steps after the last agent, once a longer wait has been in vain
+_HOW_TO_END = f"To end the episode, set {ALL_AGENTS!r} in the terminations or truncations"
 
 ByAgent = dict[Hashable, Any]
 Step = tuple[ByAgent, ByAgent, ByAgent, ByAgent, ByAgent]
+
+_never_ending: set[type] = set()  # simulators that have stayed without agents for `MAX_IDLE_STEPS`
 
 
 class GymnasiumEnvironment:
@@ -134,9 +139,13 @@ class DictEnvironment(GymnasiumEnvironment):
     As in RLlib, the agents that act next are those that got an observation and are not done. Steps in which
     nobody would act are taken at once, and their rewards are added up. A single reward is split equally among
     the agents that acted, and a single flag applies to all agents.
+
+    While ``__all__`` is false, the episode goes on even if all agents are done. Only if the simulator then
+    fails or stays idle does the episode end with its last agent, and with a warning.
     """
 
     _early_rewards: ByAgent  # paid before the episode's first action
+    _early_infos: list[Any]  # of the steps before it
 
     def __init__(self, env: Any) -> None:
         self._follows_rllib = is_multi_agent_env(env)
@@ -157,47 +166,80 @@ class DictEnvironment(GymnasiumEnvironment):
         self._start(observations)
         if not self.agents:
             observations, self._early_rewards, _, _, infos = self.step({})
+            self._early_infos = copy_data(infos.get(MERGED_STEPS, [infos]))
         return observations, _with_masks(infos)
 
     def step(self, actions: ByAgent) -> Any:
         """Advance until an agent must act or the episode ends. An agent may be done, and have returned."""
         if not self._follows_rllib:  # Gymnasium's Dict has no action that leaves an agent out
             actions = {**{a: default_action(self._action_spaces[a]) for a in self._done}, **actions}
-        rewards, self._early_rewards = self._early_rewards, {}
-        total: Step = ({}, rewards, {}, {}, {})
-        observations, _, terminations, truncations, infos = total
+        total: Step = ({}, self._early_rewards, {}, {}, {MERGED_STEPS: self._early_infos})
+        self._early_rewards, self._early_infos = {}, []
         acting = self.agents
-        earlier_infos: list[Any] = []
         for _ in range(MAX_IDLE_STEPS):
             result = self.env.step(actions)
             if not _starts_with_dict(result, 5):
                 return result
-            observed, paid, terminated, truncated, info = result
-            for agent, reward in self._rewards(paid).items():
-                rewards[agent] = rewards[agent] + reward if agent in rewards else reward
-            observations.update(observed)
-            infos.update(_with_masks(info))
-            is_over = self._update_agents(observed, terminated, truncated)
-            for flags, latest in ((terminations, terminated), (truncations, truncated)):
-                flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
-            if is_over or self.agents:
-                if earlier_infos:
-                    infos[MERGED_STEPS] = [*earlier_infos, info or {}]
-                rewards.update({a: 0.0 for a in acting if a not in rewards and a not in observations})
-                return total
-            earlier_infos.append(copy_data(info or {}))
+            if self._add_step(total, result) or self._all_done():
+                break
             actions = {}
-        raise ConfigurationError(
-            f"no agent got an observation in {MAX_IDLE_STEPS:,} steps. To end the episode, set "
-            f"{ALL_AGENTS!r} in the terminations or truncations"
+        else:
+            raise ConfigurationError(
+                f"no agent got an observation in {MAX_IDLE_STEPS:,} steps. {_HOW_TO_END}"
+            )
+        observations, rewards, *_ = total
+        rewards.update({a: 0.0 for a in acting if a not in rewards and a not in observations})
+        if not self.agents and not self._is_over and self._follows_rllib and self._reports_all:
+            total = self._await_agents(total)
+        if len(total[-1][MERGED_STEPS]) == 1:
+            del total[-1][MERGED_STEPS]
+        return total
+
+    def _await_agents(self, ended: Step) -> Step:
+        """Step until an agent returns or ``__all__`` is set. Failing that, return the ``ended`` episode."""
+        ended, total = copy_data(ended), ended  # the simulator may reuse its arrays
+        kind = type(self.unwrapped)
+        try:
+            for _ in range(SHORT_WAIT if kind in _never_ending else MAX_IDLE_STEPS):
+                if self._add_step(total, self.env.step({})):
+                    return total
+            _never_ending.add(kind)
+            outcome = "brought no agent back"
+        except Exception as error:  # noqa: BLE001 (a simulator that has finished may raise anything)
+            outcome = f"raised {type(error).__name__} ({error})"
+        warn_once(
+            f"environment.factory: all agents of {kind.__name__} are done while {ALL_AGENTS!r} is false, but "
+            f"further steps {outcome}. Such episodes end with their last agent. {_HOW_TO_END}"
         )
+        return ended
+
+    def _add_step(self, total: Step, result: Step) -> bool:
+        """Merge a step's ``result`` into ``total``. Return whether an agent acts or ``__all__`` is set."""
+        observations, rewards, terminations, truncations, infos = total
+        observed, paid, terminated, truncated, info = result
+        for agent, reward in self._rewards(paid).items():
+            rewards[agent] = rewards[agent] + reward if agent in rewards else reward
+        observations.update(observed)
+        infos.update(_with_masks(info))
+        self._update_agents(observed, terminated, truncated)
+        for flags, latest in ((terminations, terminated), (truncations, truncated)):
+            flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
+        is_last = self._is_over or bool(self.agents)
+        infos[MERGED_STEPS].append((info if is_last else copy_data(info)) or {})
+        return is_last
+
+    def _all_done(self) -> bool:
+        """Return whether all agents are done; with ``__all__``, also those that have yet to appear."""
+        expected = self.possible_agents if self._reports_all else self._seen
+        return bool(expected) and self._done.issuperset(expected)
 
     def _start(self, agents: Collection[Hashable]) -> None:
         self.agents = list(agents)
         self._seen = set(agents)  # in this episode
         self._done: set[Hashable] = set()
         self._lingering: set[Hashable] = set()  # done, but observed in the latest step
-        self._early_rewards = {}
+        self._reports_all = self._is_over = False  # whether ``__all__`` has been present, and true
+        self._early_rewards, self._early_infos = {}, []
 
     def _rewards(self, rewards: Any) -> Mapping[Hashable, Any]:
         if isinstance(rewards, Mapping):
@@ -207,11 +249,10 @@ class DictEnvironment(GymnasiumEnvironment):
         team = self.agents or self.possible_agents
         return dict.fromkeys(team, rewards / len(team))
 
-    def _update_agents(self, observed: ByAgent, terminated: Any, truncated: Any) -> bool:
-        """Read the next acting agents from a step's results, and return whether the episode is over.
+    def _update_agents(self, observed: ByAgent, terminated: Any, truncated: Any) -> None:
+        """Read the next acting agents and ``__all__`` from a step's results.
 
         An agent that is done returns if it is observed after a gap, or is observed and reported as not done.
-        The episode is over once all agents are done, unless ``__all__`` is false and some have yet to appear.
         """
         self._follows_rllib |= isinstance(terminated, Mapping) and ALL_AGENTS in terminated
         terminated, truncated = _flags(terminated), _flags(truncated)
@@ -221,11 +262,9 @@ class DictEnvironment(GymnasiumEnvironment):
         self._done |= flagged & self._action_spaces.keys()
         self._lingering = self._done & observed.keys()
         self._seen.update(observed)
-        expected = self.possible_agents if ALL_AGENTS in reported else self._seen
-        self.agents = [] if ALL_AGENTS in flagged else [a for a in observed if a not in self._done]
-        return not self.agents and (
-            ALL_AGENTS in flagged or (bool(expected) and self._done.issuperset(expected))
-        )
+        self._reports_all |= ALL_AGENTS in reported
+        self._is_over = ALL_AGENTS in flagged
+        self.agents = [] if self._is_over else [a for a in observed if a not in self._done]
 
 
 def dict_keys(env: Any) -> list[Hashable]:

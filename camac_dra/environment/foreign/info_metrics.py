@@ -26,19 +26,20 @@ class InfoMetrics:
     """The metrics of the running episodes in B environments.
 
     Each agent's values are reduced over the steps that report them, and the results are averaged over the
-    agents that have any. A common value, at the top of the infos or under `COMMON`, takes precedence.
+    agents that have any, or added up for a ``total``. A common value, at the top of the infos or under
+    `COMMON`, takes precedence.
 
     Attributes:
         keys: the K keys of the infos.
         by_agent: (B, K, N), the results in each environment's last finished episode. They are NaN for an
-            agent without values, and a common result stands for every agent.
+            agent without values, and a common result or a total stands for every agent.
         required: whether a missing or invalid value is an error. If not, it is a warning and is left out.
     """
 
     required = True
 
     def __init__(self, reductions: Mapping[str, str], agents: Sequence[Hashable], num_envs: int) -> None:
-        """``reductions`` maps each key to ``last``, ``sum`` or ``mean``."""
+        """``reductions`` maps each key to ``last``, ``sum``, ``mean`` or ``total``."""
         self.keys = list(reductions)
         self.by_agent = np.full((num_envs, len(reductions), len(agents)), np.nan)
         self._reductions = list(reductions.values())
@@ -97,8 +98,11 @@ class InfoMetrics:
     def _reduce(self, env_index: int, index: int) -> float:
         key = self.keys[index]
         counts = self._counts[env_index, index]
+        is_total = self._reductions[index] == "total"
         if not counts.any():
-            raise self._missing_error(key)
+            if not is_total:
+                raise self._missing_error(key)
+            warn_once(f"{_SETTING}: no step of an episode had {key!r} in its infos, so its total is 0")
         sources = np.flatnonzero(counts)[-1 if counts[-1] else 0 :]
         values = self._totals[env_index, index, sources]
         if self._reductions[index] == "mean":
@@ -109,8 +113,9 @@ class InfoMetrics:
                 f"{self._reductions[index]} value in an episode is infinite, NaN or None. Leave the key "
                 "out in steps that have no value"
             )
+        values = values.sum(keepdims=True) if is_total else values
         self.by_agent[env_index, index] = np.nan
-        self.by_agent[env_index, index, slice(None) if counts[-1] else sources] = values
+        self.by_agent[env_index, index, slice(None) if counts[-1] or is_total else sources] = values
         return float(values.mean())
 
     def _holds_infos(self, key: Hashable, value: Any) -> bool:

@@ -48,19 +48,16 @@ class CommonSpaces:
     Actions: if all agents have the same space, actions are only flattened, and discrete actions are numbered
     from 0. If the spaces differ, the common space is as large as the largest of them, and these rules apply:
 
-    - A discrete action beyond an agent's range is replaced with that agent's first action.
+    - Choices beyond an agent's range are masked. If one is taken anyway, it stands for the first choice.
     - Components that an agent's own space does not have are ignored.
     - Continuous actions are rescaled from [-1, 1] to each agent's bounds.
-
-    For example, if the common space has 5 actions and an agent has 3, its actions 3 and 4 have the same
-    effect as action 0. A learner sees them as ordinary actions.
 
     Even if all agents have the same continuous space, actions are rescaled from [-1, 1] when float32 cannot
     represent its bounds accurately. Every action is finally rounded and clipped to fit the dtype of the
     agent's own space.
 
     Any other spaces, such as Dicts, Tuples or those of different types, are *composite*. The common space is
-    then their `flat_space`, and an agent's default mask allows only the choices that it has.
+    then their `flat_space`.
 
     Masks: discrete actions can be temporarily invalid. An environment reports the valid actions in an
     ``action_mask`` entry, either in an agent's infos or in a Dict observation. The mask is not included in
@@ -93,7 +90,6 @@ class CommonSpaces:
                 the actions.
         """
         self.masks = None
-        self.composite = False
         self._unit_scale = False
         self.names = list(names)
         self.own_observations = list(observations)
@@ -105,6 +101,7 @@ class CommonSpaces:
         self._keys, plain = zip(*map(without_mask, observations), strict=True)
         self._set_observations(names, list(plain))
         self._set_actions(names, list(actions))
+        self._mask_padding()
         self.keeps_observations = not self.masked and self._to_flatten is None
 
     def mask_of(self, index: int, observation: Any, info: Any) -> np.ndarray:
@@ -181,11 +178,7 @@ class CommonSpaces:
     @np.errstate(over="ignore")  # bounds beyond float32 become infinite
     def _set_observations(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
         for name, space in zip(names, agent_spaces, strict=True):
-            if not space.is_np_flattenable:
-                raise ConfigurationError(
-                    f"the observation space of {name!r} must have a fixed size, got {space}. Use Box, "
-                    "Discrete, or a Dict or Tuple of fixed-size spaces"
-                )
+            _check_observation_space(name, space)
         self._to_flatten: list[Space] | None = None
         first = agent_spaces[0]
         if isinstance(first, spaces.Box) and first.shape and all(space == first for space in agent_spaces):
@@ -207,38 +200,20 @@ class CommonSpaces:
     def _set_actions(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
         for name, space in zip(names, agent_spaces, strict=True):
             _check_action_space(name, space)
-        if not is_plain(agent_spaces):
-            self._set_composite(agent_spaces)
+        self.composite = not is_plain(agent_spaces)
+        if self.composite or isinstance(agent_spaces[0], spaces.MultiDiscrete):
+            self.action = flat_space(agent_spaces)
         elif isinstance(agent_spaces[0], spaces.Discrete):
-            self._set_discrete(agent_spaces)
-        elif isinstance(agent_spaces[0], spaces.MultiDiscrete):
-            self._set_multi_discrete(agent_spaces)
+            self.action = spaces.Discrete(max(choices(space)[0] for space in agent_spaces))
         else:
             self._set_continuous(agent_spaces)
 
-    def _set_composite(self, agent_spaces: list[Any]) -> None:
-        self.composite = True
-        self.action = flat_space(agent_spaces)
+    def _mask_padding(self) -> None:
+        """Allow each agent only its own choices, and a single one in a component that it lacks."""
         if common := choices(self.action):
             self._max_choices = max(common)
-            counts = np.array([own + [1] * (len(common) - len(own)) for own in map(choices, agent_spaces)])
-            self.masks = (np.arange(self._max_choices) < counts[..., None]).reshape(len(counts), -1)
-
-    def _set_discrete(self, agent_spaces: list[Any]) -> None:
-        counts = [int(space.n) for space in agent_spaces]
-        self._max_choices = max(counts)
-        self.action = spaces.Discrete(self._max_choices)
-        self.masks = np.arange(max(counts)) < np.array(counts)[:, None]
-
-    def _set_multi_discrete(self, agent_spaces: list[Any]) -> None:
-        longest = max(space.nvec.size for space in agent_spaces)
-        counts = [
-            np.pad(space.nvec.ravel(), (0, longest - space.nvec.size), constant_values=1)
-            for space in agent_spaces
-        ]
-        self._max_choices = int(np.max(counts))
-        self.action = spaces.MultiDiscrete(np.max(counts, axis=0))
-        self.masks = np.ones((len(agent_spaces), longest * self._max_choices), bool)
+            padded = [own + [1] * (len(common) - len(own)) for own in map(choices, self.own_actions)]
+            self.masks = (np.arange(self._max_choices) < np.array(padded)[..., None]).reshape(len(padded), -1)
 
     def _set_continuous(self, agent_spaces: list[Any]) -> None:
         if (shared := common_box(agent_spaces)) is not None:
@@ -255,6 +230,18 @@ def is_plain(agent_spaces: Sequence[Any]) -> bool:
         return all(space.is_bounded() for space in agent_spaces) or common_box(agent_spaces) is not None
     kinds = (spaces.Discrete, spaces.MultiDiscrete)
     return any(all(isinstance(space, kind) for space in agent_spaces) for kind in kinds)
+
+
+def _check_observation_space(name: Hashable, space: Space) -> None:
+    try:
+        has_size = isinstance(space, spaces.Box) or spaces.flatten_space(space).shape == (flatdim(space),)
+    except (NotImplementedError, ValueError):  # an unknown class, or a variable length
+        has_size = False
+    if not has_size:
+        raise ConfigurationError(
+            f"the observation space of {name!r} must have a fixed size, got {space}. Use Gymnasium's Box or "
+            "Discrete, or a Dict or Tuple of fixed-size spaces"
+        )
 
 
 def _check_action_space(name: Hashable, space: Space) -> None:
@@ -297,4 +284,5 @@ def _check_mask_space(name: Hashable, space: Any, action: Space) -> None:
             f"the observation space of {name!r} must have an entry such as {OBSERVATION!r} beside {MASK!r}, "
             f"got {space}"
         )
+    _check_observation_space(name, space[MASK])
     possible_actions(name, action, {MASK: space[MASK].sample()})  # raises on a mismatch

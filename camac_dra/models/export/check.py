@@ -75,7 +75,7 @@ class _Reference(JointPolicy):
         agent = graph.agents[row.get(AGENT, -1)]
         observation = _own_observation(graph, OBSERVATION, row)
         mask: Any = None
-        if MASK in row and (row[MASK].any() or graph.is_masked or graph.action_space.shape == ()):
+        if MASK in row:
             parts = np.split(row[MASK], np.cumsum(choices(graph.action_space))[:-1])
             mask = np.concatenate([part if part.any() else ~part for part in parts])
         if graph.is_masked:

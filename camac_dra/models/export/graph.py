@@ -68,7 +68,7 @@ class PolicyGraph(nn.Module):
     Attributes:
         agents: the indices of these agents in the team. The input ``agent`` is an index into this list.
         observation_key, observation_space: the results of `without_mask`.
-        is_masked: whether every observation comes with a mask. If not, an all-false mask stands for none.
+        is_masked: whether every observation comes with a mask.
         neighbour_space: of a neighbour's observation, which is flat and padded if the agents' spaces differ.
         inputs: the arguments of `forward`, by name.
         action_outputs: the names of the arrays of an action, one for each of its space's `leaves`.
@@ -149,11 +149,7 @@ class PolicyGraph(nn.Module):
         parts = [part | ~part.any(1, keepdim=True) for part in mask.split(choices(self.action_space), 1)]
         parts = [functional.pad(part.float(), (0, max(common) - part.shape[1])) for part in parts]
         rows = torch.cat(parts, 1)
-        padded = functional.pad(rows, (0, len(common) * max(common) - rows.shape[1]), value=1.0) > 0.0
-        composite = self._to_own is not None and self._to_own.composite
-        if isinstance(self.action_space, spaces.Discrete) or self.is_masked or composite:
-            return padded
-        return padded | ~mask.any(1, keepdim=True)  # without a mask, even the padding can be chosen
+        return functional.pad(rows, (0, len(common) * max(common) - rows.shape[1]), value=1.0) > 0.0
 
 
 def _observation_inputs(space: Any, name: str) -> Iterator[tuple[str, Input]]:

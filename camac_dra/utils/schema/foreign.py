@@ -92,10 +92,11 @@ class ForeignProblem(Section):
         "game is competitive if its returns under random play sum to zero without all being zero.",
         If.FACTORY,
     )
-    metrics: dict[str, Literal["last", "sum", "mean"]] = setting(
+    metrics: dict[str, Literal["last", "sum", "mean", "total"]] = setting(
         dict,
         "Report these keys of the environment's infos, each as its last value, sum or mean over an episode's "
-        "steps, for example {delay: last}. The results of several agents are averaged.",
+        "steps, for example {delay: last}. The results of several agents are averaged. A total is the sum "
+        "over all steps and agents.",
         If.FACTORY,
     )
     score_metric: str | None = setting(
