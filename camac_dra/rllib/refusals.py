@@ -12,12 +12,13 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from ray.rllib.utils import force_list
 
-from camac_dra.environment.foreign.action_parts import MixedSpace
+from camac_dra.environment.foreign.action_parts import MixedSpace, choices
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.modules import MODULES, is_centralized
 from camac_dra.rllib.third_party import env_creator, is_vectorized
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError
 
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
@@ -112,7 +113,8 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
     """Raise `CapabilityError` if a policy cannot act on the arrays of the vector environment ``core``."""
     if module.is_stateful():  # the hidden state would be stored in RLlib's episode objects
         raise CapabilityError(RECURRENT_UNSUPPORTED)
-    if not is_vectorized(config.env) and core.spaces.masked and type(module) not in MODULES.values():
+    ignores_masks = not is_vectorized(config.env) and type(module) not in MODULES.values()
+    if ignores_masks and core.spaces.masked:
         raise CapabilityError(
             f"rl_module_spec: {type(module).__name__} would not see the action masks in the observations. "
             "Build the policy with network_spec"
@@ -123,6 +125,11 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
             "actions. With arrays, your own module needs the same Box of observations and the same action "
             "space without Dicts or Tuples, counted from 0, for all agents. Use network_spec, or a standard "
             "configuration such as PPOConfig"
+        )
+    if ignores_masks and any(choices(own) != choices(core.spaces.action) for own in core.spaces.own_actions):
+        warn_once(
+            f"rl_module_spec: {type(module).__name__} does not mask the padding of smaller action spaces, so "
+            "their agents may never learn. Build the policy with network_spec"
         )
     observations, actions = module.observation_space, module.action_space
     if isinstance(observations, spaces.Dict) and type(module) in MODULES.values():

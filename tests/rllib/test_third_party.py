@@ -27,7 +27,7 @@ from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
-from tests.environment.rllib_apis import TWO, Matching
+from tests.environment.rllib_apis import TWO, Matching, Scripted
 
 pytestmark = [
     pytest.mark.slow,
@@ -241,6 +241,22 @@ def test_rllibs_default_network_trains_unless_it_would_miss_masks(build: Build) 
     assert build(with_default_network(MultiAgentCartPole, **PAIR)).train()["learners"]["all"]["entropy"] > 0
     with pytest.raises(CapabilityError, match=r"would not see the action masks.* network_spec"):
         ArrayEnvRunner(config=with_default_network(Matching))
+
+
+@pytest.mark.parametrize(("size", "warns"), [(2, False), (3, True)])
+def test_rllibs_default_network_is_named_if_it_would_choose_padding(
+    size: int, warns: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    class Uneven(Scripted):
+        def __init__(self, config: Any) -> None:
+            super().__init__(config)
+            self.action_spaces = {"a": TWO, "b": TWO, "c": spaces.Discrete(size)}
+
+    config = PPOArrays().environment(Uneven).env_runners(num_env_runners=0)
+    ArrayEnvRunner(
+        config=config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
+    ).stop()
+    assert ("does not mask the padding" in caplog.text) is warns
 
 
 def test_auctions_refuse_other_environments() -> None:
