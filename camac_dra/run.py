@@ -43,6 +43,7 @@ from camac_dra.cli import (
     resume,
     scenarios,
     train,
+    tune,
     validate,
 )
 from camac_dra.utils.applications import load_entry_point
@@ -61,6 +62,7 @@ COMMANDS: dict[str, Command] = {
     "export": export.COMMAND,
     "clean": clean.COMMAND,
     "benchmark": benchmark.COMMAND,
+    "tune": tune.COMMAND,
     "validate": validate.COMMAND,
     "doctor": doctor.COMMAND,
 }

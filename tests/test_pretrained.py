@@ -169,8 +169,7 @@ def test_comparisons_show_the_agents_before_adapting_while_they_exist(shipped):
         ("training.normalize_observations", False, "normalize_observations"),
         ("training.initial_checkpoint", "missing", r"[/\\]missing: no such run"),
         ("training.initial_checkpoint", "s3://bucket/run", "got a URL"),
-        ("training.algorithm", "PPO", "must be null unless"),
-        ("training.trainer", "own", "must be null unless"),
+        ("training.algorithm", "PPO", r"algorithm 'AuctionPPO' \(here 'PPO'\)"),
     ],
 )
 def test_agents_that_do_not_fit_are_refused_without_leaving_a_folder(setting, value, message):

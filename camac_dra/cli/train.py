@@ -185,6 +185,8 @@ def train_and_evaluate(
             print(deploy.format_learned_line(deployed))
         return deploy.deployment_exit_code(deployed)
     show(experiment, _compare(experiment, deployed, display, background), deployed)
+    if (advice := experiment.advice_to_continue()) is not None:
+        print(f"\n{advice}")
     return 0
 
 

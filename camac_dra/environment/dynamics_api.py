@@ -223,7 +223,8 @@ class Dynamics(ABC):
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Start a new episode in every environment, and return the scenario's initial state.
 
-        ``episode`` counts the episodes since the environment was last seeded, starting from 0.
+        ``episode`` counts the episodes since the environment was last seeded, starting from 0, or from
+        the episodes so far in a resumed run.
         """
 
     @abstractmethod

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import copy
 import json
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -147,6 +148,7 @@ class VectorEnvironment:
         self._contention_model = ContentionModel(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
         self._all_present = np.ones((num_envs, self.num_agents), bool)
+        self._first_episode = 0
         self._seed_generators(seed)
         self._deferral_price: float | None = None
         self._by_resource = False
@@ -543,7 +545,7 @@ class VectorEnvironment:
     def _seed_generators(self, seed: int) -> None:
         """Reseed all generators from one seed, and reset the episode counter."""
         self._rngs = generators(seed)
-        self._episode = 0
+        self._episode = self._first_episode
 
     def _begin_episodes(self) -> None:
         """Start new episodes in all environments."""
@@ -588,6 +590,12 @@ def shuffle_instances(env: object) -> None:
     """Have a worker's scenario draw a file's instances at random. Other environments are left alone."""
     if isinstance(env, VectorEnvironment):
         env.dynamics.shuffles_instances = True
+
+
+def skip_played_instances(env: object, env_steps: int) -> None:
+    """Have a scenario go on in its file where a run of ``env_steps`` left off, also after a seeded reset."""
+    if isinstance(env, VectorEnvironment):
+        env._episode = env._first_episode = math.ceil(env_steps / (env.num_envs * env.episode_length))
 
 
 def _check_num_envs(num_envs: int, alike: int) -> None:

@@ -19,6 +19,7 @@ from camac_dra.environment.foreign.neighbours import neighbour_table
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import EntityModel, find_model_class, load_model
 from camac_dra.models.boards import BoardModel
 from camac_dra.models.checkpoints import (
@@ -111,16 +112,19 @@ def joint_policy(
     Raises:
         CheckpointError: the weights do not fit the networks that the configuration describes.
     """
-    named = _named_class(config.model.type)
-    if hasattr(named, "make_policy"):  # a learner that builds its own networks
-        learner = named(config.with_value("training.num_gpus", 0.0), team)
-        actors = list(learner.policies.values())
-        config = learner.config
-    else:
-        actors = [make_actor(config, team) for _ in team.policies]
+    actors, config = make_actors(config, team)
     for name, actor in zip(team.policies, actors, strict=True):
         actor.load_inference_weights(weights[name])
     return JointPolicy(actors, team, config, action_mode)
+
+
+def make_actors(config: Config, team: PolicyMapping) -> tuple[list[Actor], Config]:
+    """Return an untrained network for each policy, and the configuration that describes them."""
+    named = _named_class(config.model.type)
+    if hasattr(named, "make_policy"):  # a learner that builds its own networks
+        learner = named(config.with_value("training.num_gpus", 0.0), team)
+        return list(learner.policies.values()), learner.config
+    return [make_actor(config, team) for _ in team.policies], config
 
 
 def _named_class(kind: str) -> Any:

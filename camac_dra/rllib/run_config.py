@@ -24,6 +24,7 @@ from camac_dra.rllib.module_parts import CRITIC, NETWORK, PICTURE
 from camac_dra.rllib.modules import NetworkSpec
 from camac_dra.rllib.muon import MuonLearner
 from camac_dra.rllib.run_sampling import (
+    STEPS_DONE,
     EpisodeMeasures,
     ExperienceChecks,
     NumberedEnvironment,
@@ -96,7 +97,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
-    if training.initial_checkpoint is None:  # new statistics would change what trained weights mean
+    if not training.keeps_scaling:
         callbacks += [ObservationScaling] * training.normalize_observations
     num_envs, steps = sampled(run)
     total_envs = num_envs * max(1, training.num_workers)
@@ -112,7 +113,9 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if not issubclass(config.algo_class, LazyLogFolder):  # one of RLlib's own algorithms
         config.algo_class = with_mixin(LazyLogFolder, config.algo_class)
     environment = NumberedEnvironment if config.env_runner_cls is None else RunEnvironment
-    config.environment(environment, env_config={"run": run}, disable_env_checking=True)
+    config.environment(
+        environment, env_config={"run": run, STEPS_DONE: steps_done}, disable_env_checking=True
+    )
     config.multi_agent(
         policies=list(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[str(agent)]
     )

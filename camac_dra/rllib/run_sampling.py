@@ -13,12 +13,15 @@ from ray.rllib.env.env_context import EnvContext
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
+from camac_dra.environment.vector_environment import skip_played_instances
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.rollout.monitors import ExperienceMonitor
 from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.schema import Config
+
+STEPS_DONE = "steps_done"  # key of ``env_config``: the run's environment steps before RLlib was started
 
 
 class RunEnvironment(RLlibEnvironment):
@@ -36,13 +39,16 @@ class RunEnvironment(RLlibEnvironment):
         super().__init__(problem, make_agreement(run))
         self.core.set_deferral_price(run.training.deferral_price)
         self.core.switch_cost = run.training.switch_cost
+        skip_played_instances(self.core, config.get(STEPS_DONE, 0))
 
     @staticmethod
     def vectorized(  # type: ignore[override]  # a run always passes these arguments
         config: Mapping[str, Any], num_envs: int, seed: int, **options: Any
     ) -> VectorMultiAgentEnvironment:
         """Return the run's vector environment, which may be a third-party one."""
-        return vector_factory(config["run"])(num_envs, seed, **options)
+        env = vector_factory(config["run"])(num_envs, seed, **options)
+        skip_played_instances(env, config.get(STEPS_DONE, 0))
+        return env
 
 
 class _AgentNumber(int):

@@ -28,6 +28,7 @@ from camac_dra.rllib.processes import AlgorithmProcesses, processes_that_fit
 from camac_dra.rllib.scaling import weights_with_scaling
 from camac_dra.rllib.strict import EnvRunnersDownError, raise_learner_failure
 from camac_dra.training.distributed.workers import MAX_FAILURES
+from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.training_loop import GRACE_SECONDS, IDLE_SECONDS
@@ -73,7 +74,7 @@ class RLlibTraining:
 
     rllib: Algorithm
 
-    def __init__(self, config: Config, team: PolicyMapping, initial: JointPolicy | None = None) -> None:
+    def __init__(self, config: Config, team: PolicyMapping, initial: InitialAgents | None = None) -> None:
         """Build the algorithm, with the weights of the ``initial`` agents if given. Ray must be running."""
         self._run = config
         self.team = team
@@ -203,11 +204,18 @@ class RLlibTraining:
             self._latest = self._attempt(self._fetch_state)
         return self._latest
 
-    def _load_agents(self, agents: JointPolicy) -> None:
-        """Replace the actors' weights in every process, and in those that start later."""
+    def _load_agents(self, initial: InitialAgents) -> None:
+        """Replace the weights and SAC's temperatures in every process, and in those that start later."""
         state = self._learner_state()
-        for policy, actor in zip(self.team.policies, agents.actors, strict=True):
-            state["weights"][policy].update(weights_with_scaling(actor))
+        temperatures = initial.learner_state.get(LOG_TEMPERATURES, {})
+        for (policy, source), actor in zip(initial.sources.items(), initial.policy.actors, strict=True):
+            weights = state["weights"][policy]
+            critics = {
+                key: value for key, value in weights.items() if not key.startswith(Actor.INFERENCE_PREFIXES)
+            }
+            weights |= initial.training_weights(policy, critics) | weights_with_scaling(actor)
+            if source in temperatures:
+                state[LOG_TEMPERATURES][policy] = temperatures[source]
         self._attempt(lambda: self._send_state(state))
 
     def _fetch_state(self) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from camac_dra.models.files import to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
 from camac_dra.training.environments import vector_factory
+from camac_dra.training.initial_agents import InitialAgents, load_initial_agents
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.interface import CentralRollout, LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
@@ -425,16 +426,17 @@ def build_algorithm(
     """
     if learner is not None:
         return ArrayAlgorithm(config, factory, learner, central=True)
-    return ArrayAlgorithm(config, factory, learner_class_for(config)(config, _probe_team(config, factory)))
+    team = _probe_team(config, factory)
+    return ArrayAlgorithm(config, factory, _make_learner(config, team, load_initial_agents(config, team)))
 
 
 def make_algorithm(
-    config: Config, team: PolicyMapping | None = None, initial: JointPolicy | None = None
+    config: Config, team: PolicyMapping | None = None, initial: InitialAgents | None = None
 ) -> TrainingAlgorithm:
     """Return the algorithm that ``training.trainer`` selects, ready to train.
 
     ``team`` maps agents to policies. When resuming a run, pass the mapping stored in its checkpoint.
-    ``initial`` holds the agents of a new run's ``training.initial_checkpoint``.
+    ``initial`` holds the agents of a new run's ``training.initial_checkpoint``, if they are loaded already.
 
     Raises:
         ConfigurationError: no worker started.
@@ -442,12 +444,25 @@ def make_algorithm(
     factory = vector_factory(config)
     if team is None:
         team = _probe_team(config, factory)
+        initial = initial or load_initial_agents(config, team)
     if config.training.trainer == "own":
-        return ArrayAlgorithm(config, factory, learner_class_for(config)(config, team))
+        return ArrayAlgorithm(config, factory, _make_learner(config, team, initial))
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 
     return RLlibTraining(config, team, initial)
+
+
+def _make_learner(config: Config, team: PolicyMapping, initial: InitialAgents | None) -> Learner:
+    learner = learner_class_for(config)(config, team)
+    if initial is not None:
+        weights = {}
+        for (name, policy), actor in zip(learner.policies.items(), initial.policy.actors, strict=True):
+            fresh = policy.state_dict().items()
+            critics = {key: value for key, value in fresh if not key.startswith(policy.INFERENCE_PREFIXES)}
+            weights[name] = initial.training_weights(name, critics) | actor.inference_weights()
+        learner.start_from(weights)
+    return learner
 
 
 def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:

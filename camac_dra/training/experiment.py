@@ -16,7 +16,6 @@ from camac_dra.environment.dynamics_api import fit_run_to_data
 from camac_dra.environment.foreign.processes import spare_processes
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import describe_trace_costs
-from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import (
     FOLDER,
     Checkpoint,
@@ -42,7 +41,8 @@ from camac_dra.training.evaluation.third_party.competition import comparable_sco
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import seed_global_generators
-from camac_dra.training.initial_agents import initial_provenance, load_initial_agents
+from camac_dra.training.improvement import late_share
+from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -54,7 +54,9 @@ from camac_dra.training.persistence.run_directory import (
     has_only_startup_files,
     recorded_data,
 )
+from camac_dra.training.resume_command import with_setting
 from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
+from camac_dra.training.worker_check import check_workers
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import trust_arguments
@@ -111,7 +113,7 @@ class Experiment:
         run: RunDirectory,
         options: SessionOptions,
         team: PolicyMapping | None = None,
-        initial: JointPolicy | None = None,
+        initial: InitialAgents | None = None,
     ) -> None:
         """Build the algorithm and the training loop.
 
@@ -161,6 +163,7 @@ class Experiment:
             else:
                 self.algorithm = make_algorithm(config, team, initial)
             stack.callback(self.algorithm.stop)
+            check_workers(config, self.algorithm.workers())
             startup_seconds = time.monotonic() - started
             with spread_over(self.algorithm, config):  # recognising a competitive game takes episodes
                 self.loop = TrainingLoop(config, self.algorithm, run, options.display, options.address)
@@ -182,12 +185,10 @@ class Experiment:
         config = fit_run_to_data(config)
         probes_later = is_spread(config.training.num_workers)  # with the workers' help
         with spare_processes():
-            _check_setup(config, options)
+            team = _check_setup(config, options)
             if not probes_later:
                 task_for(config).check_episodes()
-        initial = None
-        if config.training.initial_checkpoint is not None:
-            initial = load_initial_agents(config, config.environment)
+        if (initial := load_initial_agents(config, team)) is not None:
             options.display.say(f"Starting from the agents in {config.training.initial_checkpoint}")
         run = RunDirectory.create(config)
         with ExitStack() as undo:
@@ -317,6 +318,22 @@ class Experiment:
         """Train until the run ends, and return its final status; see `TrainingLoop.run`."""
         return self.loop.status if self.was_finished else self.loop.run()
 
+    def advice_to_continue(self) -> str | None:
+        """Return advice with a command, if this session's training reached a limit while still improving."""
+        loop = self.loop
+        if loop.halfway is None or loop.status not in (Status.COMPLETE, Status.OUT_OF_TIME):
+            return None
+        with spread_over(self.algorithm, self.config):
+            share = late_share(self.config, loop.history, loop.halfway)
+        if share is None:
+            return None
+        limit = _LIMITS[loop.status]
+        command = with_setting(loop.resume_command, limit, 2 * self.config.value_at(limit))
+        return (
+            f"The agents were still improving: {100 * share:.0f} % of their gain in validation came late in "
+            f"the run. To train twice as long:\n  {command}"
+        )
+
     def is_evaluated(self) -> bool:
         """Return whether `evaluate_against_baselines` has run since training last wrote its metrics."""
         return "checkpoint" in self.run.read_metrics().get("evaluation", {})
@@ -428,7 +445,7 @@ def _resumed_config(
         agents = shell.quote(checkpoint_name(source))
         raise CheckpointError(
             f"{agents}: cannot be resumed, because it holds agents without their training state. Pass it as "
-            "--checkpoint to evaluate, deploy or export. To train AuctionPPO's agents further, start a new "
+            "--checkpoint to evaluate, deploy or export. To train the agents further, start a new "
             f"run with --training.initial_checkpoint {agents}"
         )
     if "online" in checkpoint.state:

@@ -213,19 +213,19 @@ class TrainingHistory:
             self.evaluations = _downsample(self.evaluations)
 
     def to_metrics(self) -> dict[str, Any]:
-        """Return the content of ``metrics.json``, including its ``training`` and ``evaluation`` sections."""
+        """Return the content of ``metrics.json``, which later iterations and evaluations do not change."""
         last = self.evaluations[-1] if self.evaluations else {}
         return {
             "training": {
-                "episode_rewards": self.episode_rewards,
-                "episode_losses": self.episode_losses,
+                "episode_rewards": list(self.episode_rewards),
+                "episode_losses": list(self.episode_losses),
                 "success_rate": float(np.mean(self.successes)) if self.successes else None,
-                "recent_successes": self.successes,
+                "recent_successes": list(self.successes),
             },
             "evaluation": {name: last.get(name) for name in ("avg_reward", "std_reward", "success_rate")},
             "iterations": self.iterations,
-            "curves": self.curves,
-            "evaluations": self.evaluations,
+            "curves": {name: list(column) for name, column in self.curves.items()},
+            "evaluations": list(self.evaluations),
             "by_policy": {name: extremes(values) for name, values in self.by_policy.items()},
             "by_agent": {name: extremes(values) for name, values in self.by_agent.items()},
             "timing": {"seconds": self.seconds},

@@ -14,6 +14,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.global_generators import seed_global_generators
+from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import Counters
 from camac_dra.training.worker_start import constructor_failure, remote_failure
 from camac_dra.utils.cluster.actor_watch import ActorWatch
@@ -48,7 +49,7 @@ class RemoteAlgorithm:
     num_envs: int
 
     def __init__(
-        self, config: Config, team: PolicyMapping | None = None, initial: JointPolicy | None = None
+        self, config: Config, team: PolicyMapping | None = None, initial: InitialAgents | None = None
     ) -> None:
         """Reserve ``training.num_gpus`` GPUs on a cluster node, and build the algorithm on that node."""
         self.stopping = False
@@ -139,7 +140,7 @@ class _Host:
                 result = getattr(self._algorithm, method)(*arguments)
         return result, {name: getattr(self._algorithm, name) for name in MIRRORED}, self._log.take()
 
-    def _start(self, config: Config, team: PolicyMapping | None, initial: JointPolicy | None) -> str:
+    def _start(self, config: Config, team: PolicyMapping | None, initial: InitialAgents | None) -> str:
         seed_global_generators(config.training.seed)
         try:
             self._algorithm = make_algorithm(config, team, initial)

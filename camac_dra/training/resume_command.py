@@ -24,6 +24,11 @@ def resume_command(arguments: Sequence[object], address: str | None) -> str:
     return module_command("camac_dra.run", *arguments)
 
 
+def with_setting(command: str, setting: str, value: object) -> str:
+    """Return a `resume_command` in which a number replaces any earlier value of ``setting``."""
+    return re.sub(rf" --{re.escape(setting)}[ =]\S+", "", command) + f" --{setting} {value}"
+
+
 def without_cluster(command: str, training: TrainingConfig) -> str:
     """Return a `resume_command` that trains in the main process alone."""
     command = _CLUSTER_OPTION.sub("", command)

@@ -11,6 +11,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Any
 
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithm import TrainingAlgorithm, count_workers
@@ -51,6 +52,7 @@ from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
     OutOfTimeError,
+    OutputError,
     TrainingDivergedError,
     WorkerStartError,
 )
@@ -62,6 +64,7 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
+TRAINING_PER_SNAPSHOT = 50  # the lowest ratio of their durations
 
 
 class Status(Enum):
@@ -86,6 +89,7 @@ class TrainingLoop:
         history: the metrics recorded so far.
         status: the status in ``metrics.json``.
         signal_number: the signal that ended ``run``, if any.
+        halfway: the agents after half of the run's steps or time, or at the start of a later session.
         startup_seconds: the time that it took to start Ray and the workers.
         resume_command: the shell command that messages suggest for continuing the run.
         measure: an optional evaluation function that replaces `validate`. Its result must include ``score``.
@@ -126,6 +130,9 @@ class TrainingLoop:
         self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
         self._has_warned_of_cut_off = False
         self._is_rescored = False  # whether the restored scores were on another scale
+        self._unsaved: Checkpoint | None = None  # of a recent iteration, for a stop signal
+        self._next_snapshot = 0.0  # on the monotonic clock
+        self.halfway: JointPolicy | None = None
         self.status = Status.TRAINING
 
     @property
@@ -225,7 +232,7 @@ class TrainingLoop:
         self._events.add_settings(settings, self._config_text, [f"evaluation/{self._curves.objective}"])
         if self._is_rescored:
             rescore_checkpoints(self._run.checkpoints.folder, self.task.rescored)
-        self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
+        self._save()  # so that a checkpoint exists even if training fails
         self._write_metrics(Status.TRAINING)  # a resumed run may have been complete
         try:
             self._display.begin(self._title(), counters.env_steps, self._total)
@@ -242,7 +249,7 @@ class TrainingLoop:
                     status = Status.INTERRUPTED
                     needs_evaluation = False
                 self.signal_number = stop.signal_number
-                self._run.checkpoints.save(self.snapshot())
+                self._save()
                 self._write_metrics(status)
                 if needs_evaluation:
                     self.on_evaluation(self.history.evaluations[-1])
@@ -266,9 +273,28 @@ class TrainingLoop:
             self._warn_if_too_short_for_workers()
         return status
 
+    def _save(self) -> None:
+        checkpoint = self.snapshot()
+        self._unsaved = None  # a signal must not start a second write
+        self._run.checkpoints.save(checkpoint)
+
+    def _keep_snapshot(self) -> None:
+        """Keep a checkpoint in memory, because none can be made while an iteration changes the state."""
+        started = time.monotonic()
+        if started >= self._next_snapshot:
+            self._unsaved = self.snapshot()
+            self._next_snapshot = started + TRAINING_PER_SNAPSHOT * (time.monotonic() - started)
+
+    def _keep_halfway(self) -> None:
+        limit = self.config.training.time_limit or math.inf
+        progress = max(self.algorithm.counters.env_steps / self._total, self._seconds() / limit)
+        if self.halfway is None and progress >= 0.5 and self._folder is not None:
+            with preserved_global_generators():
+                self.halfway = self.algorithm.joint_policy()
+
     def _save_if_possible(self) -> None:
         with suppress(ClusterError, WorkerStartError):  # the state may have been on a lost machine
-            self._run.checkpoints.save(self.snapshot())
+            self._save()
 
     def _warn_if_too_short_for_workers(self) -> None:
         """Warn if a new run's workers took longer to start than perfect scaling would have saved."""
@@ -290,6 +316,7 @@ class TrainingLoop:
             self._evaluate_and_save()  # first, in case the previous session stopped mid-evaluation
             if (status := ended() or self.stop_reason(self._seconds())) is not None:
                 return status
+            self._keep_halfway()
             self.iterate()
 
     def _evaluate_and_save(self) -> None:
@@ -303,7 +330,7 @@ class TrainingLoop:
             return
         due = iteration % training.checkpoint_interval == 0 or (evaluated and self._is_best())
         if due:
-            self._run.checkpoints.save(self.snapshot())
+            self._save()
         if due or evaluated:
             self._write_metrics(Status.TRAINING)
         if evaluated:
@@ -391,6 +418,7 @@ class TrainingLoop:
             | conflict_scalars(result, self._curves.shows),
             counters["env_steps"],
         )
+        self._keep_snapshot()
         self._preview(before["env_steps"])
         if score is not None:
             self._reward = score
@@ -526,6 +554,9 @@ class TrainingLoop:
         )
 
     def _on_stop_signal(self) -> None:
+        if self._unsaved is not None:  # first, because ``ray job stop`` kills the process after 3 s
+            with suppress(OutputError):  # the final checkpoint reports it
+                self._run.checkpoints.save(self._unsaved)
         self._limit.shorten(GRACE_SECONDS)
         self.algorithm.stopping = True
         self._display.say("Stopping in a few seconds, with a checkpoint. Press Ctrl-C again to stop at once.")

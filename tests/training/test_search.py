@@ -218,7 +218,7 @@ def test_interrupted_trial_resumes(tiny: Any, tmp_path: Path, monkeypatch: pytes
 
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "t1"))
     monkeypatch.setattr(search.tune, "report", report)
-    config = as_yaml(tiny())
+    config = tiny()
     folder = str(tmp_path / "trials")
     with pytest.raises(KeyboardInterrupt, match="the machine went down"):
         run_trial({"model.learning_rate": 2e-3}, config=config, folder=folder)

@@ -188,14 +188,17 @@ class Learner(ABC, Generic[PolicyT]):
         self._observation_moments = {
             name: RobustMoments.from_running_moments(policy.observation_scaler.moments())
             for name, policy in self.policies.items()
-            if policy.observation_scaler is not None
+            if policy.observation_scaler is not None and not config.training.keeps_scaling
         }
+        self._return_moments = self._scaler_moments()
+        self.set_schedules(0)
+
+    def _scaler_moments(self) -> dict[str, RunningMoments]:
         scalers = {name: _return_scaler(policy) for name, policy in self.policies.items()}
-        self._return_moments = {
+        return {
             name: RunningMoments.empty(1) if scaler is None else scaler.moments()
             for name, scaler in scalers.items()
         }
-        self.set_schedules(0)
 
     # Methods for subclasses to override
 
@@ -468,6 +471,12 @@ class Learner(ABC, Generic[PolicyT]):
     def inference_weights(self) -> dict[str, Any]:
         """Return the weights needed for inference, by policy."""
         return {name: policy.inference_weights() for name, policy in self.policies.items()}
+
+    def start_from(self, weights: Mapping[str, Mapping[str, torch.Tensor]]) -> None:
+        """Load the weights of ``training.initial_checkpoint`` by policy. Critics may be absent from them."""
+        for name, policy in self.policies.items():
+            policy.load_state_dict(weights[name], strict=False)
+        self._return_moments = self._scaler_moments()
 
     def get_state(self, policies: Sequence[str] | None = None) -> dict[str, Any]:
         """Return a copy of the weights, optimisers, normalisers and generator as plain data.

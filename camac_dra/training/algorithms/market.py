@@ -113,6 +113,13 @@ class Market(Learner[Bidder]):
                 network.queue_unit.fill_(problem.backlog_limit / (LENGTHS - 1))
         return bidder
 
+    def start_from(self, weights: Mapping[str, Mapping[str, torch.Tensor]]) -> None:
+        """Train on from the acting networks, with prices in units of this problem's mean weight."""
+        super().start_from(weights)
+        for bidder in self.policies.values():
+            bidder.torso.mean_weight.fill_(self.config.environment.mean_weight)
+            bidder.learned.load_state_dict(bidder.torso.state_dict())
+
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
         """Return the number of environments per worker, and the episode length.

@@ -133,6 +133,13 @@ class QMIX(VDN):
             list(networks.target_mixer.parameters()), list(networks.mixer.parameters()), rate
         )
 
+    def start_from(self, weights: Mapping[str, Mapping[str, torch.Tensor]]) -> None:
+        """Also continue the statistics of the environment's state, which only the mixer reads."""
+        super().start_from(weights)
+        (networks,) = self.policies.values()
+        if networks.state_scaler is not None:
+            self._state_moments = networks.state_scaler.moments()
+
     def get_state(self, policies: Sequence[str] | None = None) -> dict[str, Any]:
         """Return a copy of the learner's state, including the statistics of the environment's state."""
         return {**super().get_state(policies), "state_moments": to_plain(asdict(self._state_moments))}

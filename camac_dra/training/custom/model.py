@@ -97,6 +97,10 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
             "training.trainer: the Trainer class does not support 'rllib'. Set it to 'own', which selects "
             "the built-in training loop"
         )
+    if checked.training.initial_checkpoint is not None:
+        raise ConfigurationError(
+            "training.initial_checkpoint: must be null with a Trainer, which starts from its model's weights"
+        )
     configured = environment_section(checked)
     ignored = {"agreement"} if problem.agreement is None else set()
     _check_same_environment(problem, configured, type(problem).model_fields.keys() - ignored)

@@ -16,7 +16,7 @@ import torch
 
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.environment.vector_environment import shuffle_instances
+from camac_dra.environment.vector_environment import shuffle_instances, skip_played_instances
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.files import tensors_to_arrays, to_plain
@@ -322,6 +322,7 @@ class EnvRunner:
         from earlier ones.
         """
         self._draw_seeds(env_steps)
+        skip_played_instances(self.env, env_steps)
         self._episodes.begin(self.env_seed)
         self.policy.reset()
 

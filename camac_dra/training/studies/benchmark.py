@@ -38,10 +38,10 @@ from camac_dra.training.persistence.run_directory import (
     lock_directory,
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
-from camac_dra.training.studies.tuning import open_trial, run_tuner
+from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
 from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.cluster.nodes import wait_for_resources
-from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, ray_session, resources_of
+from camac_dra.utils.cluster.ray_session import in_short, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError, check_one_of
@@ -293,7 +293,7 @@ def execute_run(
     On a cluster, the run may execute on any node. ``shared`` then copies the run's files to the node that
     started the benchmark.
     """
-    quiet_ray()
+    prepare_trial_process()
     name = settings["run"]["name"]
     load_config = partial(build_config, parse_yaml(configs[name], CONFIG), {"training.name": name})
     try:

@@ -37,9 +37,9 @@ from camac_dra.training.persistence.run_directory import (
     comparable_settings,
     lock_directory,
 )
-from camac_dra.training.studies.tuning import open_trial, run_tuner
-from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_of
-from camac_dra.utils.config.config_file import parse_yaml, read_config_file
+from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
+from camac_dra.utils.cluster.ray_session import in_short, resources_of
+from camac_dra.utils.config.config_file import read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
@@ -166,7 +166,7 @@ class Search:
     def _tuner(self, *, resume: bool) -> Tuner:
         folder = self._folder.resolve()
         space = domains(self._space)
-        work = partial(run_trial, config=as_yaml(self._config), folder=str(folder / TRIALS))
+        work = partial(run_trial, config=self._config, folder=str(folder / TRIALS))
         work.__name__ = "trial"  # type: ignore[attr-defined]  # Tune reads this name
         trainable = tune.with_resources(work, resources_of(self._config))
         if resume:
@@ -239,12 +239,12 @@ class Search:
         return Trial(path.name, max(scores, default=None), steps, status, settings)
 
 
-def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
+def run_trial(settings: dict[str, Any], *, config: Config, folder: str) -> None:
     """Start or resume one trial in this process, and report every evaluation to Tune."""
-    quiet_ray()
+    prepare_trial_process()
     name = tune.get_context().get_trial_id()
     overrides = {**settings, "training.name": name, "training.output_dir": folder}
-    with open_trial(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
+    with open_trial(build_config(config, overrides)) as experiment:
         experiment.loop.on_evaluation = report
         experiment.train()
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from pathlib import Path
 
@@ -9,6 +10,7 @@ from ray.tune import ResultGrid, Tuner
 
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import wait_until_unlocked
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import preserve_handlers
 
@@ -24,6 +26,12 @@ def run_tuner(tuner: Tuner) -> ResultGrid:
     """
     with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()
+
+
+def prepare_trial_process() -> None:
+    """Silence Ray, and leave Tune's folder for the trial, so that a simulator finds its relative paths."""
+    quiet_ray()
+    os.chdir(os.environ.get("TUNE_ORIG_WORKING_DIR", os.curdir))
 
 
 def open_trial(config: Config) -> Experiment:

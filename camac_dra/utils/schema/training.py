@@ -42,8 +42,8 @@ class TrainingConfig(Section):
     seed: Seed = setting(0, "This seed controls the initial weights, sampling and the environments.")
     initial_checkpoint: CheckpointPath | None = setting(
         None,
-        "Start a new run from the weights of this run, checkpoint or builtin:NAME, and keep its observation "
-        "scaling. Only RLlib's AuctionPPO supports this. If null, the initial weights are random.",
+        "Start a new run from the weights of this run, checkpoint or builtin:NAME, with its critic, and keep "
+        "its observation scaling. If null, the initial weights are random.",
     )
     name: Text | None = setting(
         None,
@@ -335,18 +335,19 @@ class TrainingConfig(Section):
         """The fewest iterations between evaluations; None if there is only the final one."""
         return EVALUATION_INTERVAL if self.evaluation_interval == "auto" else self.evaluation_interval
 
+    @property
+    def keeps_scaling(self) -> bool:
+        """Whether the observation scaling is fixed, because the initial agents' weights depend on it."""
+        return self.initial_checkpoint is not None
+
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check the settings that depend on each other.
 
         Early stopping requires an ``evaluation_interval``. ``min_workers`` must not exceed ``num_workers``,
-        and ``epsilon_end`` must not exceed ``epsilon_start``. Only AuctionPPO has initial weights and Muon.
+        and ``epsilon_end`` must not exceed ``epsilon_start``. Only AuctionPPO has Muon.
         """
-        if (self.trainer, self.algorithm) != ("rllib", AUCTION_PPO):
-            unless = f"unless trainer is rllib and algorithm is {AUCTION_PPO}"
-            if self.initial_checkpoint is not None:
-                yield "initial_checkpoint", f"must be null {unless}"
-            if self.optimizer == "muon":
-                yield "optimizer", f"cannot be muon {unless}"
+        if self.optimizer == "muon" and (self.trainer, self.algorithm) != ("rllib", AUCTION_PPO):
+            yield "optimizer", f"cannot be muon unless trainer is rllib and algorithm is {AUCTION_PPO}"
         if self.early_stopping and self.evaluation_interval is None:
             yield "evaluation_interval", "is required when early_stopping is true"
         if (self.min_workers or 0) > self.num_workers:

@@ -25,7 +25,7 @@ from camac_dra.training.evaluation.episodes import (
     evaluate_held_out,
     summarise,
 )
-from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison, training_config
+from camac_dra.training.evaluation.held_out import DataAudit, audit_comparison
 from camac_dra.training.evaluation.progress import begin_stage, expect_stages
 from camac_dra.training.evaluation.tasks.baseline_results import (
     BaselineResults,
@@ -251,15 +251,14 @@ class AllocationTask(Task):
         self, policy: RequestPolicy, run: str
     ) -> tuple[Planned[EvaluationResult] | None, dict[str, str]]:
         """Plan the evaluation of the policy's initial agents, or return the reason to leave their row out."""
-        from camac_dra.training.initial_agents import load_initial_agents
+        from camac_dra.training.initial_agents import pretrained_policy
 
-        config = training_config(policy)
-        if config is None or config.training.initial_checkpoint is None:
-            return None, {}
         try:
-            agents = load_initial_agents(config, self.config.environment.held_out(), run)
+            agents = pretrained_policy(policy, run)
         except CamacError as error:
             return None, {PRETRAINED: str(error)}
+        if agents is None:
+            return None, {}
         return _plan(agents, partial(evaluate_held_out, agents, self.config)), {}
 
     def _comparison_factory(

@@ -86,7 +86,7 @@ class CompetitiveTask(ThirdPartyTask):
 
         expect_stages(3 + len(self._tested.baselines))  # against random play
         self_play = super().compare(policy, heuristics, run, learning, background)
-        return compare_sides(self._trained(policy), self_play, self._tested)
+        return compare_sides(self._trained(policy), self_play, self._tested, self._pretrained(policy, run))
 
     def baselines(self) -> dict[str, Any]:
         """Add each side's return against random play to the metrics of the baselines."""

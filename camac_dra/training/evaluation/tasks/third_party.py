@@ -11,11 +11,12 @@ from camac_dra.environment.score_metric import METRIC_SCORE, team_score, with_me
 from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
 from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.evaluation.verdict import PRETRAINED
 from camac_dra.training.evaluation.workers.spreading import Planned, is_spread
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.problem_sizes import third_party_sizes
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
 
@@ -174,7 +175,19 @@ class ThirdPartyTask(Task):
             training.evaluation_seed,
             with_starting_weights(policy),
             partial(self._audit, training_config(policy) or self.config, run),
+            self._pretrained(policy, run),
         )
+
+    @staticmethod
+    def _pretrained(policy: RequestPolicy, run: str) -> JointPolicy | None:
+        """Return the agents before adapting, if any. If they cannot be loaded, warn of the missing row."""
+        from camac_dra.training.initial_agents import pretrained_policy
+
+        try:
+            return pretrained_policy(policy, run)
+        except CamacError as error:
+            warn_once(f"{PRETRAINED} is left out: {error}")
+            return None
 
     def audit(self) -> DataAudit:
         """Play the beginnings of the test and training episodes, to find repeats."""

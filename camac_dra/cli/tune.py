@@ -1,0 +1,82 @@
+"""The ``tune`` command."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES
+from camac_dra.cli.output import format_command
+from camac_dra.cli.session import cluster_address, prepare_session
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, flag, option, output_option, path_option
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.machine import available_cores
+
+if TYPE_CHECKING:
+    from camac_dra.training.studies.search import Trial
+
+MAX_ROWS = 20
+OPTIONS = {
+    "--space": path_option(
+        "FILE",
+        "Read the search space from this YAML file, with lines such as 'model.learning_rate: {loguniform: "
+        "[1e-4, 1e-2]}'. The other distributions are uniform, randint, choice and grid.",
+        required=True,
+    ),
+    "--samples": option(
+        "N", "Draw N samples from the search space. The default is 16.", type=int, default=16
+    ),
+    "--output": output_option(
+        "DIR", "Store the search in this folder. The default is runs/search.", default="runs/search"
+    ),
+    "--resume": flag("Resume the search in the --output folder."),
+}
+
+
+def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    if args.samples < 1:
+        raise ConfigurationError(f"--samples: must be at least 1, got {args.samples}")
+    config = build_config(args.config, overrides, args.size)
+    display = prepare_session(quiet=args.quiet)
+    from camac_dra.environment.dynamics_api import make_room_for_data
+    from camac_dra.training.studies.search import BEST, RESULTS, Search, num_grid_points, read_space
+    from camac_dra.utils.cluster.ray_session import ray_session
+
+    config = make_room_for_data(config, overrides, trains=True)
+    space = read_space(args.space, config)
+    folder = Path(args.output)
+    search = Search(config, space, folder, args.samples)
+    num_trials = args.samples * num_grid_points(space)
+    display.say(f"{num_trials} trials of {search.processes} processes each, in {folder}")
+    with ray_session(
+        max(available_cores(), search.processes) - 1,
+        cluster_address(args),
+        check_memory=config.training.check_memory,
+        configs=[config],
+        say=display.say,
+    ):
+        trials = search.run(resume=args.resume)
+    _print_trials(trials[:MAX_ROWS], list(space))
+    print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")
+    print(f"Train:       {format_command('--config', folder / BEST)}")
+    return 0
+
+
+def _print_trials(trials: list[Trial], settings: list[str]) -> None:
+    headings = (f"{name.rpartition('.')[2]:>14}" for name in settings)
+    print(f"{'score':>10}", f"{'env steps':>10}", *headings, "status", sep="  ")
+    for trial in trials:
+        score = "" if trial.score is None else f"{trial.score:.5g}"
+        values = (trial.settings[name] for name in settings)
+        cells = (f"{value:>14.4g}" if isinstance(value, float) else f"{value!s:>14}" for value in values)
+        print(f"{score:>10}", f"{trial.env_steps:>10,}", *cells, trial.status, sep="  ")
+
+
+COMMAND = Command(
+    _tune,
+    "Search for hyperparameters with Ray Tune, and stop weak trials early.",
+    {**CONFIG, **OPTIONS, "--num_workers": PROCESSES["--num_workers"], **CLUSTER},
+    epilog=SETTINGS_HELP,
+)
