@@ -23,6 +23,7 @@ from ray import cloudpickle
 
 from camac_dra.coordination import MessageBus
 from camac_dra.utils.cluster import ray_internals
+from camac_dra.utils.cluster.ray_settings import start_ray
 
 ROOT = Path(__file__).resolve().parents[1]
 PRIVATE = re.compile(r"_(?!_)\w+")
@@ -208,6 +209,26 @@ def test_a_real_start_that_times_out_is_ended_and_then_succeeds() -> None:
 
 
 # -- joining a cluster ----
+
+
+@pytest.mark.parametrize("is_requested", [False, True])
+def test_uv_run_gives_workers_a_copy_only_on_request(monkeypatch, is_requested: bool) -> None:
+    import ray
+    from ray._private import worker
+    from ray._private.runtime_env import uv_runtime_env_hook
+
+    monkeypatch.setattr(
+        uv_runtime_env_hook, "_get_uv_run_cmdline", lambda: ["uv", "run", "--no-project", "a"]
+    )
+    monkeypatch.delenv("RAY_ENABLE_UV_RUN_RUNTIME_ENV", raising=False)
+    if is_requested:
+        monkeypatch.setenv("RAY_ENABLE_UV_RUN_RUNTIME_ENV", "1")
+    monkeypatch.setenv("RAY_AUTH_TOKEN", "unused")
+    fields: dict[str, Any] = {}
+    monkeypatch.setattr(ray, "is_initialized", lambda: False)
+    monkeypatch.setattr(ray, "init", lambda **_: fields.update(worker._maybe_modify_runtime_env({}, False)))
+    start_ray()
+    assert ("working_dir" in fields) == is_requested
 
 
 def test_the_address_that_ray_saves_is_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -63,6 +63,17 @@ def without_dashboard_process() -> AbstractContextManager[None]:
     return _replaced(services, "start_api_server", lambda *_, **__: ("", None))  # no address, no process
 
 
+def without_uv_copy() -> AbstractContextManager[None]:
+    """Keep Ray from giving workers a copy of the current folder, without its ignored files, under ``uv run``.
+
+    Ray reads the variable that controls this on import. If the user has set it, nothing changes.
+    """
+    from ray._private import ray_constants
+
+    name = "RAY_ENABLE_UV_RUN_RUNTIME_ENV"
+    return nullcontext() if name in os.environ else _replaced(ray_constants, name, False)
+
+
 def drop_dashboard_process(parameters: Any, is_head: bool) -> None:
     """Apply `without_dashboard_process` to a whole ``ray start`` command, as its ``RAY_START_HOOK``."""
     _UNTIL_EXIT.enter_context(without_dashboard_process())

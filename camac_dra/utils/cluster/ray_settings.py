@@ -73,6 +73,7 @@ def start_ray(**options: Any) -> None:
         ray_internals.on_loopback(),
         ray_internals.in_separate_process_groups(),
         ray_internals.without_dashboard_process(),
+        ray_internals.without_uv_copy(),
     ):
         try:
             with ray_internals.ending_processes_on_error():
