@@ -21,7 +21,7 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.layout import Layout
 from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_digest
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
-from camac_dra.utils.upload.selection import Omission, Selection, select_files, size_text
+from camac_dra.utils.upload.selection import Selection, select_files, size_text
 from camac_dra.utils.upload.texts import possible_paths
 from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code
 
@@ -69,6 +69,7 @@ def packed(
         _originals(layout, selection),
         {str(root): str(layout.targets_of(root)[0]) for root in code.import_roots},
         {module: source_digest(module) for module in code.installed},
+        selection.describe_omitted(),
     )
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
@@ -130,15 +131,8 @@ def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
             parts.append(f"{count} of {source} ({size_text(sum(sizes.values()))}: {names})")
     parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
     compared = {named.compared or "" for named in manifest.paths.values()}
-    left_out = {
-        "as runs or virtual environments": list(map(str, selection.omitted_for(Omission.GENERATED))),
-        "because of .gitignore or .rayignore": [
-            str(path) for path in selection.omitted_for(Omission.IGNORED) if path not in selection.data
-        ],
-        "but compared with each node's own copy": [
-            *sorted(path for path in compared if os.path.isabs(os.path.expanduser(path))),
-            *sorted(manifest.installed),
-        ],
-    }
-    lines = [f"Not uploaded, {why}: {format_some_names(names)}" for why, names in left_out.items() if names]
-    return "\n".join([f"Uploaded {', '.join(parts)}", *lines])
+    absolute = sorted(path for path in compared if os.path.isabs(os.path.expanduser(path)))
+    lines = [f"Uploaded {', '.join(parts)}", *manifest.omitted]
+    if names := format_some_names([*absolute, *sorted(manifest.installed)]):
+        lines.append(f"Not uploaded, but compared with each node's own copy: {names}")
+    return "\n".join(lines)

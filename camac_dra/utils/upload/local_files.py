@@ -58,14 +58,14 @@ class Upload:
         self._working_directory = working_directory
         self.manifest = Manifest.read(package)
         folders = self.manifest.folders
-        self._is_in_place = bool(folders) and all(map(self._is_shared, folders))
+        self.is_in_place = bool(folders) and all(map(self._is_shared, folders))
         self._differences: dict[str, Difference | None] = {}
         self._source_digests: dict[str, str | None] = {}
 
     def enter(self) -> None:
         """Import from the user's folders in the driver's order. On a shared disk, work in the originals."""
         manifest = self.manifest
-        if self._is_in_place:
+        if self.is_in_place:
             os.chdir(manifest.folders[0].path)
             sys.path[:0] = [*manifest.import_roots, os.getcwd()]
         else:
@@ -83,7 +83,7 @@ class Upload:
         """Return the `local_path` in a form that survives a change of folder, as in Ray Tune's trials."""
         if text not in self.manifest.paths:
             return text
-        start = self.manifest.folders[0].path if self._is_in_place else self._working_directory
+        start = self.manifest.folders[0].path if self.is_in_place else self._working_directory
         return os.path.join(start, os.path.expanduser(self.local_path(text)))
 
     def difference(self, text: str) -> Difference | None:
@@ -107,7 +107,7 @@ class Upload:
     def _is_original(self, text: str) -> bool:
         """Return whether ``text`` leads to the driver's own file here."""
         is_absolute = os.path.isabs(os.path.expanduser(text))
-        return (is_absolute or self._is_in_place) and self._is_shared(self.manifest.paths[text].original)
+        return (is_absolute or self.is_in_place) and self._is_shared(self.manifest.paths[text].original)
 
     def _absolute(self, path: str) -> str:
         base = self._package.parent if path.startswith(f"{PACKAGE}/") else self._working_directory
@@ -168,6 +168,12 @@ def differences() -> list[Difference]:
     files = map(upload.difference, upload.manifest.paths)
     modules = map(upload.module_difference, upload.manifest.installed)
     return list(dict.fromkeys(filter(None, [*files, *modules])))
+
+
+def missing_files() -> list[str]:
+    """Describe the driver's files that this process cannot see, with a line for each reason."""
+    upload = received_upload()
+    return [] if upload is None or upload.is_in_place else upload.manifest.omitted
 
 
 def check_installed(name: str) -> None:

@@ -87,6 +87,7 @@ class Manifest:
         folders: the current folder, then the other uploaded folders and links. Empty in a Ray job.
         import_roots: the user's part of the import path, each with its place in the working directory.
         installed: the `source_digest` of the modules and packages in `UserCode.installed`.
+        omitted: the lines of `Selection.describe_omitted`.
     """
 
     created_ns: int
@@ -94,6 +95,7 @@ class Manifest:
     folders: list[Original]
     import_roots: dict[str, str]
     installed: dict[str, str | None]
+    omitted: list[str]
 
     def write(self, folder: Path) -> None:
         """Save the manifest in ``folder``."""
@@ -108,7 +110,7 @@ class Manifest:
             for text, named in saved["paths"].items()
         }
         folders = [Original(**original) for original in saved["folders"]]
-        return cls(saved["created_ns"], paths, folders, saved["import_roots"], saved["installed"])
+        return cls(**saved | {"paths": paths, "folders": folders})
 
 
 def file_digest(path: str | Path) -> str:

@@ -56,7 +56,7 @@ def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -
     incomplete = {
         folder
         for path, omission in selection.omitted.items()
-        if omission is not Omission.UNNEEDED
+        if omission not in (Omission.UNNEEDED, Omission.PRIVATE)
         for folder in (path, *path.parents)
     } - layout.targets.keys()
     entries = {}

@@ -9,7 +9,8 @@ import stat
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field
-from enum import Enum, auto
+from enum import Enum
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from camac_dra.utils.errors import format_some_names
@@ -18,8 +19,15 @@ from camac_dra.utils.upload.user_code import OWN_PACKAGE
 
 MAX_BYTES = 90 * 2**20  # they pass through the memory of Ray's head
 BLOCK_BYTES = 4096  # the least that a file counts, which also limits their number
-# Ray's launcher leaves its private key and configuration in the home folder.
-UNNEEDED_NAMES = (".*", "__pycache__", "*.pyc", "ray_bootstrap_*")
+UNNEEDED_NAMES = (".git", ".gitignore", ".rayignore", ".*_cache", "__pycache__", "*.pyc")
+# Besides hidden files. Ray's launcher leaves its private key and configuration in the home folder.
+CREDENTIAL_NAMES = (
+    *("*.pem", "*.key", "*.p8", "*.p12", "*.pfx", "*.ppk", "*.jks", "*.keystore", "*.keytab", "*.kdbx"),
+    *("id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "ray_bootstrap_*", "*.env", "_netrc", "kubeconfig"),
+    *("credentials", "*credentials*.json", "credentials.y*ml", "client_secret*.json", "token.json"),
+    *("secrets.json", "secrets.y*ml", "secrets.toml", "service*account*.json", "auth_token"),
+)
+CREDENTIAL_FOLDERS = ("secrets", "credentials")
 RUNS = "runs"  # in the current folder
 # The contents that mark a run, a virtual environment and a conda environment.
 GENERATED_CONTENTS = (("provenance.json", "config.yaml"), ("pyvenv.cfg",), ("conda-meta",))
@@ -28,12 +36,13 @@ logger = logging.getLogger(__name__)
 
 
 class Omission(Enum):
-    """Why a file or folder stays behind."""
+    """Why a file or folder stays behind, in words for the user."""
 
-    UNNEEDED = auto()
-    GENERATED = auto()  # runs and virtual environments
-    IGNORED = auto()
-    TOO_LARGE = auto()
+    UNNEEDED = "as unneeded"
+    PRIVATE = "as hidden files or credentials"
+    GENERATED = "as runs or virtual environments"
+    IGNORED = "because of .gitignore or .rayignore"
+    TOO_LARGE = "because of the size limit"
 
 
 @dataclass
@@ -62,7 +71,18 @@ class Selection:
 
     def omitted_for(self, reason: Omission) -> list[Path]:
         """Return the paths that are left out for ``reason``."""
-        return [path for path, omission in self.omitted.items() if omission is reason]
+        return [
+            path for path, omission in self.omitted.items() if omission is reason and path not in self.data
+        ]
+
+    def describe_omitted(self) -> list[str]:
+        """Return a line for each reason for which files are left out that a worker might need."""
+        omitted = {reason: self.omitted_for(reason) for reason in Omission if reason is not Omission.UNNEEDED}
+        return [
+            f"Not uploaded, {reason.value}: {format_some_names(map(str, paths))}"
+            for reason, paths in omitted.items()
+            if paths
+        ]
 
 
 def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], data: Set[Path]) -> Selection:
@@ -70,8 +90,9 @@ def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], da
 
     Args:
         roots: the folders to search.
-        code: the user's modules and packages, which no rule excludes.
-        wanted: the files and whole folders to upload from the roots, unless a rule excludes them.
+        code: the files of the user's modules, which no rule excludes. The folders around them stay excluded.
+        wanted: the files and whole folders to upload from the roots, unless a rule excludes them. A hidden
+            file or a credential is uploaded only if it is listed itself.
         data: the scenario's data files, which are uploaded from anywhere.
     """
     selection = Selection()
@@ -94,9 +115,14 @@ def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], da
 
 
 def standard_omission(path: Path) -> Omission | None:
-    """Return why ``path`` stays behind in any project, or None if it may be uploaded."""
+    """Return why ``path`` stays behind by default in any project, or None if it may be uploaded."""
     if any(map(path.match, UNNEEDED_NAMES)) or path == OWN_PACKAGE:
         return Omission.UNNEEDED
+    is_credential = any(
+        fnmatchcase(path.name.lower(), name) for name in CREDENTIAL_NAMES
+    ) and not os.path.isdir(path)
+    if is_credential or path.name.startswith(".") or path.parent.name in CREDENTIAL_FOLDERS:
+        return Omission.PRIVATE
     is_generated = os.path.isdir(path) and (
         path == Path.cwd() / RUNS
         or any(all(os.path.exists(path / name) for name in names) for names in GENERATED_CONTENTS)
@@ -124,34 +150,43 @@ class _Walk:
 
     def root(self, root: Path) -> Selection:
         selection = Selection(folders={root})
-        rules = IgnoreRules.above(root).inside(root)
+        above = IgnoreRules.above(root)
+        rules = (above or IgnoreRules()).inside(root)
+        inherited = Omission.IGNORED if above is None else None
         for path in _children(root):
             part = Selection()
             try:
-                self._visit(path, rules, {root}, part)
+                self._visit(path, rules, inherited, {root}, part)
             except _TooManyFilesError:
                 part = Selection()
-                _Walk(set(filter(Path.is_file, self._code)), set())._visit(path, rules, {root}, part)
+                _Walk(self._code, set())._visit(path, rules, inherited, {root}, part)
                 part.omitted[path] = Omission.TOO_LARGE
             selection.add(part)
         return selection
 
-    def _visit(self, path: Path, rules: IgnoreRules, entered: set[Path], selection: Selection) -> None:
+    def _visit(
+        self,
+        path: Path,
+        rules: IgnoreRules,
+        inherited: Omission | None,
+        entered: set[Path],
+        selection: Selection,
+    ) -> None:
         try:
             status = path.stat()
         except OSError:  # a broken link, or a file that was just deleted
             return
         is_folder = stat.S_ISDIR(status.st_mode)
-        omission = self._omission(path, status.st_mode, rules)
+        omission = self._omission(path, status.st_mode, rules) or inherited
         if omission is not None and path not in self._towards_code:
             selection.omitted[path] = omission
         elif not is_folder:
             selection.files[path] = status.st_size
         elif (real := path.resolve()) not in entered:
             selection.folders.add(path)
-            inner = (IgnoreRules() if omission is Omission.IGNORED else rules).inside(path)
+            inner = rules.inside(path)
             for child in _children(path):
-                self._visit(child, inner, entered | {real}, selection)
+                self._visit(child, inner, omission, entered | {real}, selection)
         if len(selection) > MAX_BYTES // BLOCK_BYTES:
             raise _TooManyFilesError
 
@@ -161,8 +196,12 @@ class _Walk:
         is_uploadable = (is_folder or stat.S_ISREG(mode)) and os.access(path, os.R_OK) and _is_portable(path)
         if not is_wanted or not is_uploadable:
             return Omission.UNNEEDED
-        is_ignored = rules.ignores(path, is_folder=is_folder)
-        return standard_omission(path) or (Omission.IGNORED if is_ignored else None)
+        omission = standard_omission(path)
+        if omission is Omission.PRIVATE and (
+            rules.includes_by_name(path) or (path in self._wanted and not is_folder)
+        ):
+            omission = None
+        return omission or (Omission.IGNORED if rules.ignores(path, is_folder=is_folder) else None)
 
 
 def _children(folder: Path) -> list[Path]:

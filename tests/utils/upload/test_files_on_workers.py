@@ -86,7 +86,7 @@ class Yard(Dynamics):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", ["../outside/fee.txt", "ignored.txt", ".hidden", "runs/fee.txt"])
+@pytest.mark.parametrize("name", ["../outside/fee.txt", "ignored.txt", ".hidden/fee.txt", "runs/fee.txt"])
 @pytest.mark.parametrize("is_absolute", [False, True])
 @pytest.mark.parametrize(("own", "problem"), [("new", None), ("stale", "differs from"), (None, "is missing")])
 def test_named_file_outside_the_upload_is_compared(project, name, is_absolute, own, problem):

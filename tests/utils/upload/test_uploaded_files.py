@@ -9,6 +9,7 @@ import sys
 import types
 
 import pytest
+import yaml
 
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 from camac_dra.utils.upload import selection
@@ -110,7 +111,70 @@ def test_code_is_uploaded_even_from_an_ignored_folder(project):
     project.write({"../.git/HEAD": "", "../.gitignore": "project/\n*.txt", ".gitignore": "env/\nlibfast.py"})
     project.write({"env/__init__.py": "import libfast", "env/fee.txt": "1", "libfast.py": ""})
     importlib.import_module("env")
-    assert project.upload(factory="env.Depot") == {"depot.py", "env/__init__.py", "env/fee.txt", "libfast.py"}
+    assert project.upload(factory="env.Depot") == {"depot.py", "env/__init__.py", "libfast.py"}
+
+
+@pytest.mark.parametrize("is_loaded", [False, True])
+def test_only_modules_leave_an_ignored_package(project, is_loaded):
+    project.write({".gitignore": "yard/", "yard/__init__.py": "", "yard/a.py": "", "yard/b.py": ""})
+    project.write({"yard/wages.csv": "", "yard/more/wages.csv": ""})
+    if is_loaded:
+        importlib.import_module("yard.a")
+    unknown = set() if is_loaded else {"yard/b.py"}
+    assert project.upload(factory="yard.a.Yard") == {"depot.py", "yard/__init__.py", "yard/a.py", *unknown}
+
+
+def test_only_modules_leave_an_ignored_neighbour(project, monkeypatch):
+    project.write({"../.git/HEAD": "", "../.gitignore": "outside/"})
+    project.write({"../outside/common.py": "", "../outside/wages.csv": ""})
+    monkeypatch.syspath_prepend(project.folder.with_name("outside"))
+    importlib.import_module("common")
+    assert {name.rpartition("/")[2] for name in project.upload()} == {"depot.py", "common.py"}
+
+
+@pytest.mark.parametrize("has_git", [False, True])
+def test_users_default_excludes_apply_in_a_repository(project, monkeypatch, has_git):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(project.folder.with_name("settings")))
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
+    subprocess.run(["git", "init", "-q"], check=True)
+    project.write(
+        {"../settings/git/ignore": "*.csv", ".git/info/exclude": "!b.csv", "a.csv": "", "b.csv": ""}
+    )
+    if not has_git:
+        monkeypatch.setenv("PATH", "")
+    assert project.upload() == {"depot.py", "b.csv"}
+
+
+def test_git_tells_where_the_excludes_are(project, monkeypatch):
+    monkeypatch.setenv("GIT_CONFIG_GLOBAL", str(project.folder.with_name("settings")))
+    subprocess.run(["git", "init", "-q", "--separate-git-dir", "../store"], check=True)
+    subprocess.run(["git", "config", "--global", "core.excludesFile", project.folder / "../mine"], check=True)
+    project.write(
+        {"../mine": "a.csv", "../store/info/exclude": "b.csv", "a.csv": "", "b.csv": "", "c.csv": ""}
+    )
+    assert project.upload() == {"depot.py", "c.csv"}
+
+
+@pytest.mark.parametrize("name", ["a/DB.PEM", "tls.key", "id_rsa", "credentials.json", ".env", "secrets/db"])
+def test_credential_travels_only_if_it_is_named(project, name):
+    def is_sent(options=None):
+        project.upload(options)
+        return (project.work / name).exists()
+
+    project.write({name: "invented", ".gitignore": f"!{name}", ".rayignore": "!*"})
+    assert not is_sent({"folder": os.path.dirname(name), "pattern": f"./{name[:-1]}*"})
+    assert f"as hidden files or credentials: '{project.folder / name}'" in project.summary
+    assert is_sent({"file": name})
+    project.write({".rayignore": f"!{name}"})
+    assert is_sent()
+
+
+def test_ray_job_excludes_the_same_credentials(root):
+    excludes = yaml.safe_load((root / "cluster" / "job.yaml").read_text())["excludes"]
+    assert set(excludes) >= {
+        *selection.CREDENTIAL_NAMES,
+        *map("**/{}/*".format, selection.CREDENTIAL_FOLDERS),
+    }
 
 
 def test_links_are_followed_but_not_in_circles(project):
