@@ -74,6 +74,7 @@ class Instance(CheckedEnvironment):
     process_bytes = 0
     _events_seen: int  # the value of `_events` after this instance's latest call
     _open: ClassVar[WeakSet[Instance]] = WeakSet()
+    _classes: ClassVar[WeakSet[type]] = WeakSet()  # of all environments so far
     _events: ClassVar[int] = 0  # constructions, resets and closes in this process
 
     def __init__(self, recipe: Recipe, index: int, seed: int | None = None, earlier_resets: int = 0) -> None:
@@ -95,8 +96,10 @@ class Instance(CheckedEnvironment):
             super().__init__(env, self.spaces, recipe.max_steps)
             for _ in range(earlier_resets):
                 super().reset(seed or 0)
+        env_class = type(getattr(env, "unwrapped", env))
+        Instance._classes.add(env_class)
         if recipe.isolated and recipe.generators is None:
-            recipe.generators = shared_generators(env)
+            recipe.generators = shared_generators(env_class)
         self.shows_rows = getattr(env, "shows_rows", False) is True
         self.turn_based = isinstance(env, TurnBasedGame)
         self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
@@ -184,10 +187,9 @@ class Instance(CheckedEnvironment):
 
 @contextmanager
 def preserved_shared_generators() -> Iterator[None]:
-    """Restore the `shared_generators` of the open instances at the end, since isolated episodes seed them."""
-    envs = {type(getattr(each.env, "unwrapped", each.env)): each.env for each in Instance._open}
+    """Restore the `shared_generators` of all instances so far at the end, since isolation seeds them."""
     with ExitStack() as stack:
-        for generator in (generator for env in envs.values() for generator in shared_generators(env)):
+        for generator in (generator for each in Instance._classes for generator in shared_generators(each)):
             stack.enter_context(preserved(generator))
         yield
 

@@ -32,9 +32,9 @@ class OwnGenerators:
             _reseed(self._generators, random.Random(seed))
 
 
-def shared_generators(env: Any) -> list[Any]:
+def shared_generators(env_class: type) -> list[Any]:
     """Return the generators that an environment's classes and their modules hold for all instances."""
-    classes = type(getattr(env, "unwrapped", env)).__mro__
+    classes = env_class.__mro__
     owners = [*classes, *(sys.modules.get(cls.__module__, cls) for cls in classes)]
     kinds = _generator_classes()
     values = (value for owner in owners for value in vars(owner).values())
