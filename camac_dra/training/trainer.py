@@ -44,6 +44,7 @@ from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.episodes import evaluate, selection_seed, validation_episodes
 from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
+from camac_dra.training.worker_check import check_workers
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml, describe_unsaved_code, unimportable_functions
 from camac_dra.utils.config.requirements import (
@@ -353,6 +354,7 @@ class Trainer:
             factory = vector_factory(config)
             algorithm = ArrayAlgorithm(config, factory, self._learner, central=True)
             session.callback(algorithm.stop)
+            check_workers(config, algorithm.workers())
             # A trainer needs no explicit close. At exit, Ray shuts down before this finalizer would run.
             self._stop = stop = weakref.finalize(self, session.pop_all().close)
             stop.atexit = False

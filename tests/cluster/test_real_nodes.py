@@ -221,6 +221,21 @@ def test_file_outside_the_upload_that_differs_on_one_node_ends_the_run(cluster):
     assert not list((cluster.home() / "depot").glob("runs/*"))
 
 
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_node_that_plays_another_problem_ends_the_run(cluster, trainer):
+    for node, bonus in enumerate("002", 1):
+        (cluster.home(node) / "bonus.txt").write_text(bonus)
+    write_depot(cluster.home() / "depot", agents=2, bonus="int(open('/root/bonus.txt').read())", fee=1)
+    (cluster.home() / "depot" / "licence.key").write_text("invented")
+    options = f"--config depot.yaml --training.trainer {trainer} --num_workers 4"
+    code, output = cluster.run(1, f"cd ~/depot; PYTHONPATH=~/{PROJECT} {RUN} {options} {ON_CLUSTER}")
+    assert code == 2, output
+    error = output.partition("error: the worker on n3 (10.77.0.3)")[2]
+    assert "rewards in step 1 is 3 there, but 1 in the main process" in error, output
+    assert "licence.key" in error
+    assert not list((cluster.home() / "depot").glob("runs/*"))
+
+
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
     (cluster.home() / PROJECT / "no_cuda.py").write_text(NO_CUDA)
     options = f"--environment.reward_fn no_cuda.reward --num_gpus 1 {ON_CLUSTER}"

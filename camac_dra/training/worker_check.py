@@ -1,0 +1,216 @@
+"""Checks that the workers play the same problem as the main process, whatever might make it differ.
+
+The main process and one worker per node play an episode with the same seed, actions and ``EnvContext``. A
+difference may be harmless, such as the order of a set, so it counts only once new processes confirm it. Those
+also play a simulator that tolerates no second instance beside a worker's own.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import closing
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import cloudpickle
+import numpy as np
+from gymnasium.vector.utils import batch_space
+
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign.instance import preserved_shared_generators
+from camac_dra.environment.foreign.placements import CHECKS
+from camac_dra.environment.foreign.processes import START_SECONDS, spare_processes
+from camac_dra.training.environments import vector_factory
+from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.evaluation.workers.spreading import is_spread
+from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
+from camac_dra.utils.child_process import ChildProcess
+from camac_dra.utils.cluster.ray_internals import actor_id, job_actors
+from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.errors import ConfigurationError, WorkerStartError
+from camac_dra.utils.schema import Config
+from camac_dra.utils.upload.local_files import missing_files
+
+MAX_STEPS = 200
+MAX_BYTES = 2**24  # of an episode's record, which large observations reach in fewer steps
+ROUNDING = 1e-5  # relative
+MAX_GROWTH = 100.0  # of a rounding error from one array to the next, as in a chaotic system
+HASH_SEEDS = range(1, 8)  # enough to show another order of a set, even of two elements
+SLOWDOWN = 10.0  # of a node against the main process, after which it has missed its deadline
+_UNREPEATABLE = "the simulator does not repeat an episode on this machine, given the same seed and actions"
+
+Episode = dict[str, np.ndarray]  # arrays in the order of play, by their description
+
+logger = logging.getLogger(__name__)
+
+
+def check_workers(config: Config, workers: Sequence[Any]) -> None:
+    """Compare the problem of one Ray actor per node with this process's. Warn if that is impossible.
+
+    The ``workers`` must be idle. Their environments and all global random generators stay as they are.
+
+    Raises:
+        WorkerStartError: a node's episode differs beyond rounding.
+    """
+    if not (workers and config.training.check_workers):
+        return
+    evaluated = [config.for_validation(), config.held_out()] * is_spread(config.training.num_workers)
+    try:
+        by_node = _one_per_node(workers)
+        variants = [config, *(variant for variant in evaluated if variant != config)]
+        found = next(filter(None, (_find_difference(variant, by_node) for variant in variants)), None)
+    except Exception as error:  # noqa: BLE001 (if the user's code or a node fails, training reports it)
+        logger.warning("Could not check that the workers play the same problem: %s", in_short(error))
+        return
+    if found is not None:
+        raise WorkerStartError(
+            f"{found}\nEnvironment variables do not travel to a running Ray cluster, nor do your script's "
+            "changes to imported modules. Give the workers what they lack, or allow the difference with "
+            "--training.check_workers false"
+        )
+
+
+def _one_per_node(workers: Sequence[Any]) -> dict[str, Any]:
+    import ray
+
+    from camac_dra.utils.cluster.nodes import node_name
+
+    node_ids = {actor.id: actor.node_id for actor in job_actors()}
+    by_id = {node_ids[actor_id(worker)]: worker for worker in workers}
+    # Several nodes on one machine have the same name.
+    return {
+        f"{node_name(n)}, node {n['NodeID'][:6]}": by_id[n["NodeID"]]
+        for n in ray.nodes()
+        if n["NodeID"] in by_id
+    }
+
+
+def _find_difference(config: Config, workers: Mapping[str, Any]) -> str | None:
+    """Describe the first node's difference, or raise `ConfigurationError` if none can be told from chance."""
+    started = time.monotonic()
+    own = _play(config)
+    seconds = START_SECONDS + SLOWDOWN * (time.monotonic() - started)
+    # An index may stand for a port or a licence, which only one instance at a time can hold.
+    in_turn = config.environment.factory is not None and ForeignFactory.of(config.environment).takes_indices
+    on_workers = partial(_call_workers, workers, seconds=seconds, in_turn=in_turn)
+    if _tolerates_neighbour(config, own):
+        episodes = on_workers(partial(_play, config)).values()
+        if not any(_difference(own, episode) for episode in episodes):
+            return None
+    if _difference(own, _play(config)):
+        raise ConfigurationError(_UNREPEATABLE)
+    play_anew = partial(_play_in_new_process, config, seconds)
+    new, theirs = play_anew(0), on_workers(partial(play_anew, 0))
+    for expected, hash_seeds in ((new, [0]), (own, HASH_SEEDS)):
+        for node, episode in theirs.items():
+            if difference := _difference(expected, episode):
+                if any(_difference(new, play_anew(hash_seed)) for hash_seed in hash_seeds):
+                    raise ConfigurationError(f"{_UNREPEATABLE} in another process")
+                missing = _call_workers({node: workers[node]}, missing_files, seconds)[node]
+                return "\n".join([f"the worker on {node} plays another problem: {difference}", *missing])
+    return None
+
+
+def _tolerates_neighbour(config: Config, alone: Episode) -> bool:
+    """Return whether an instance repeats an episode after a second instance has come and gone."""
+    try:
+        return _difference(alone, _play(config, is_disturbed=True)) is None
+    except ConfigurationError:
+        return False
+
+
+def _call_workers(
+    workers: Mapping[str, Any], function: Callable[[], Any], seconds: float, in_turn: bool = False
+) -> dict[str, Any]:
+    """Return the result of ``function`` in each worker, which has ``seconds`` for it."""
+    import ray
+
+    results: dict[str, Any] = {}
+    for nodes in [[node] for node in workers] if in_turn else [list(workers)]:
+        calls = [workers[node].__ray_call__.remote(lambda actor: function()) for node in nodes]
+        results.update(zip(nodes, ray.get(calls, timeout=seconds), strict=True))
+    return results
+
+
+def _difference(expected: Episode, episode: Episode) -> str | None:
+    """Describe the first difference beyond rounding. Episodes of unequal length differ in their agents."""
+    tolerance = ROUNDING
+    for (name, ours), theirs in zip(expected.items(), episode.values(), strict=False):
+        if ours.shape != theirs.shape:
+            return f"the shape of the {name} is {theirs.shape} there, but {ours.shape} in the main process"
+        errors = np.abs(theirs.astype(float) - ours) / (np.abs(ours) + 0.1)
+        if (errors > tolerance).any():
+            index = np.argwhere(errors > tolerance)[0].tolist()
+            there, here = theirs[*index], ours[*index]
+            return f"entry {index} of the {name} is {there:.7g} there, but {here:.7g} in the main process"
+        tolerance = max(tolerance, MAX_GROWTH * errors.max(initial=0.0))
+    return None
+
+
+@preserved_global_generators()
+@preserved_shared_generators()
+@spare_processes()
+def _play(config: Config, *, is_disturbed: bool = False) -> Episode:
+    """Record up to `MAX_STEPS` of an episode. If ``is_disturbed``, a second instance comes and goes."""
+    seed_global_generators(0)
+    episode: Episode = {}
+    with closing(_environment(config, 0)) as env:
+        episode["first observations"] = env.reset(0)[0].copy()
+        if is_disturbed:
+            with preserved_global_generators(), closing(_environment(config, 1)) as other:
+                other.reset(1)
+        for step, actions in zip(range(1, MAX_STEPS + 1), _random_actions(config, env), strict=False):
+            result = env.step(actions)
+            arrays = {
+                "random actions": actions[0],
+                "rewards": result.rewards[0],
+                "observations": result.observations[0],
+                "agents' presence": result.present[0],
+            }
+            episode |= {f"{name} in step {step}": array.copy() for name, array in arrays.items()}
+            if result.done[0] or sum(array.nbytes for array in episode.values()) > MAX_BYTES:
+                break
+    return episode
+
+
+def _environment(config: Config, number: int) -> Any:
+    """Return one environment. A third party's has an index that training and evaluation leave free."""
+    if config.environment.factory is None:
+        return vector_factory(config)(1, 0)
+    factory = replace(ForeignFactory.of(config.environment), metrics={})
+    return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
+
+
+def _random_actions(config: Config, env: Any) -> Iterator[np.ndarray]:
+    """Yield the same actions (1, N, ...) in every process, as far as their spaces and masks agree."""
+    if config.environment.factory is None:
+        space = batch_space(env.single_action_space, len(env.agent_ids))
+        space.seed(0)
+        while True:
+            yield space.sample()[None]
+    policy = RandomPolicy()
+    while True:
+        yield policy.actions_in(env)
+
+
+def _play_in_new_process(config: Config, seconds: float, hash_seed: int) -> Episode:
+    """Return the result of `_play` in a child process, or raise `OSError` if it fails or is late."""
+    variables = {"PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
+    with closing(ChildProcess(_serve, variables=variables, quiet=True)) as child:
+        deadline = threading.Timer(seconds, child.close)
+        deadline.start()
+        try:
+            child.send(cloudpickle.dumps(config))
+            return child.receive()
+        finally:
+            deadline.cancel()
+
+
+def _serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
+    send(_play(cloudpickle.loads(receive())))

@@ -1,0 +1,159 @@
+"""A run ends before training if a worker plays another problem, and only then."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import ray
+
+from camac_dra.environment import Environment
+from camac_dra.models import PolicyNetwork
+from camac_dra.training import Trainer, worker_check
+from camac_dra.training.environments import vector_factory
+from camac_dra.training.experiment import Experiment, SessionOptions
+from camac_dra.training.global_generators import global_generators
+from camac_dra.training.worker_check import check_workers
+from camac_dra.utils.config.config_loader import build_config, scenarios
+from camac_dra.utils.errors import WorkerStartError
+from camac_dra.utils.schema import Config
+from tests.rllib.test_third_party import EXAMPLES
+from tests.training import differing_simulators
+from tests.training.differing_simulators import LENGTH, VARIABLE
+from tests.training.test_foreign_training import KNIGHTS, foreign
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.usefixtures("ray_cluster"),
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+]
+OTHER_FEE = (
+    rf"^the worker on \S+ \([\d.]+\), node \w+ plays another problem: entry \[0\] of the rewards in step "
+    rf"{LENGTH} is 3 there, but 1 in the main process\nEnvironment variables do not travel"
+)
+UNCHECKED = "Could not check that the workers play the same problem"
+PETTINGZOO = [
+    KNIGHTS,
+    "pettingzoo.butterfly.cooperative_pong.cooperative_pong.parallel_env",
+    "pettingzoo.sisl.pursuit.pursuit.parallel_env",
+    *(f"pettingzoo.classic.{name}.{name}.env" for name in ("tictactoe", "connect_four", "rps", "go")),
+    *(f"mpe2.simple_{name}_v3.parallel_env" for name in ("spread", "tag", "crypto", "world_comm")),
+]
+
+
+class Idle:
+    """An actor without an environment of its own."""
+
+
+@pytest.fixture(scope="module")
+def worker(ray_session: Any) -> Iterator[Any]:
+    actor = ray_session.remote(num_cpus=0)(Idle).remote()
+    ray_session.get(actor.__ray_ready__.remote(), timeout=120)
+    yield actor
+    ray_session.kill(actor)
+
+
+def depot(folder: Path, name: str = "Depot", **settings: Any) -> Config:
+    settings = {"environment__competitive": False, "training__num_workers": 1, **settings}
+    factory = f"{differing_simulators.__name__}.{name}"
+    return foreign(folder, factory, LENGTH, training__num_episodes=8, **settings)
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_variable_that_a_worker_lacks_ends_a_new_run(tmp_path, monkeypatch, trainer: str) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    with pytest.raises(WorkerStartError, match=OTHER_FEE):
+        Experiment.start(depot(tmp_path, training__trainer=trainer))
+    assert not list(tmp_path.iterdir())
+
+
+def test_setting_allows_the_difference_and_resuming_checks_again(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    with Experiment.start(depot(tmp_path, training__check_workers=False)) as experiment:
+        experiment.train()
+    with pytest.raises(WorkerStartError, match=OTHER_FEE):
+        Experiment.resume(
+            experiment.run.path,
+            {"training.check_workers": True, "training.num_episodes": 16},
+            SessionOptions(trust=True),
+        )
+
+
+def test_difference_in_the_test_episodes_counts_if_workers_play_them(tmp_path, monkeypatch, worker) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    options = {
+        "environment__factory_options": {"charged": False},
+        "environment__test_options": {"charged": True},
+    }
+    check_workers(depot(tmp_path, **options), [worker])
+    with pytest.raises(WorkerStartError, match=OTHER_FEE):
+        check_workers(depot(tmp_path, training__num_workers=2, **options), [worker])
+
+
+def test_trainer_notices_a_change_to_an_imported_module(monkeypatch) -> None:
+    monkeypatch.setattr(worker_check, "HASH_SEEDS", [1])
+    monkeypatch.setattr(differing_simulators, "FEE", 1.0)
+    problem = {"num_agents": 2, "max_episode_length": 5, "reward_fn": differing_simulators.fee_reward}
+    env = Environment(problem)
+    model = PolicyNetwork(env.observation_space.shape[0], int(env.action_space.n))
+    trainer = Trainer(env, model, {"training": {"num_workers": 1}})
+    with pytest.raises(WorkerStartError, match="rewards in step 1 is 3 there, but 1 in the main process"):
+        trainer.train(1)
+
+
+def test_simulator_that_allows_one_instance_is_checked_in_new_processes(
+    tmp_path, monkeypatch, worker
+) -> None:
+    worker.__ray_call__.remote(lambda actor: differing_simulators.Single())
+    monkeypatch.setenv(VARIABLE, "1")
+    with pytest.raises(WorkerStartError, match=OTHER_FEE):
+        check_workers(depot(tmp_path, "Single"), [worker])
+    assert ray.get(
+        worker.__ray_call__.remote(lambda actor: differing_simulators.Single.is_running), timeout=60
+    )
+
+
+@pytest.mark.parametrize("name", ["Unseeded", "Hashed"])
+def test_simulator_that_does_not_repeat_gets_a_warning(tmp_path, caplog, worker, name: str) -> None:
+    if name == "Hashed" and "PYTHONHASHSEED" in os.environ:
+        pytest.skip("all processes have the same hashes")
+    check_workers(depot(tmp_path, name), [worker])
+    assert f"{UNCHECKED}: the simulator does not repeat an episode" in caplog.text
+
+
+def test_growing_rounding_error_is_no_difference(tmp_path, monkeypatch, caplog, worker) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    check_workers(depot(tmp_path, "Chaotic"), [worker])
+    assert not caplog.text
+
+
+def test_check_leaves_all_generators_as_they_are(tmp_path, caplog, worker) -> None:
+    def states(actor: Any = None) -> str:
+        return repr([global_generators(), differing_simulators.NOISE.bit_generator.state])
+
+    config = depot(tmp_path, "Noisy")
+    factory = vector_factory(config)
+    factory(1, 0).close()  # as the set-up does
+    worker.__ray_call__.remote(lambda actor: factory(1, 0).close())
+    before = states(), ray.get(worker.__ray_call__.remote(states), timeout=60)
+    check_workers(config, [worker])
+    assert (states(), ray.get(worker.__ray_call__.remote(states), timeout=60)) == before
+    assert not caplog.text
+
+
+@pytest.mark.parametrize("name", list(scenarios()))
+def test_no_alarm_on_a_shipped_scenario(caplog, worker, name: str) -> None:
+    check_workers(build_config(name, {"training.num_workers": 2}), [worker])
+    assert UNCHECKED not in caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:.*without specifying any render mode")
+@pytest.mark.parametrize("factory", [*EXAMPLES, *PETTINGZOO])
+def test_no_alarm_on_a_public_example(tmp_path, caplog, worker, factory: str) -> None:
+    options = {"config": EXAMPLES[factory]} if EXAMPLES.get(factory) else {}
+    check_workers(foreign(tmp_path, factory, 200, environment__factory_options=options), [worker])
+    assert UNCHECKED not in caplog.text
