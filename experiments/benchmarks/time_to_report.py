@@ -1,9 +1,9 @@
 """Measure the time from the command to the final report, optionally relative to another commit.
 
 Run it with ``python experiments/benchmarks/time_to_report.py [--only CONFIG ...] [--against COMMIT]
-[--repeats N] [--uncompiled] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is the command
-without arguments. Every run starts with an empty cache of baselines. Two versions take turns, each with its
-own settings.
+[--repeats N] [--uncompiled] [--worker-check] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is
+the command without arguments. Every run starts with an empty cache of baselines. Two versions take turns,
+each with its own settings.
 """
 
 from __future__ import annotations
@@ -25,6 +25,20 @@ from training_cost import ROOT, check_out
 MAIN_JOB = "main"
 CONFIGS = (MAIN_JOB, "fast", "market", "cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain")
 QUICK = ("--training.num_episodes", "8", "--training.evaluation_episodes", "2")
+# Runs the command, and writes the seconds of its check of the workers to a file.
+TIMED_CHECK = """
+import pathlib, sys, time
+from camac_dra.run import main
+from camac_dra.training import experiment
+
+def timed(*arguments, check=experiment.check_workers):
+    started = time.perf_counter()
+    check(*arguments)
+    pathlib.Path("check_seconds").write_text(str(time.perf_counter() - started))
+
+experiment.check_workers = timed
+sys.exit(main(sys.argv[1:]))
+"""
 
 
 @dataclass(frozen=True)
@@ -62,6 +76,18 @@ def run_command(source: Path, *arguments: str, uncompiled: bool = False) -> Run:
         )
 
 
+def describe_worker_check(*arguments: str) -> str:
+    """Run the command with two workers, and return the share of its time that their check takes."""
+    command = [sys.executable, "-c", TIMED_CHECK, *arguments, "--num_workers", "2"]
+    with tempfile.TemporaryDirectory() as folder:
+        variables = {**os.environ, "PYTHONPATH": str(ROOT), "CAMAC_DRA_CACHE_DIR": f"{folder}/cache"}
+        started = time.perf_counter()
+        subprocess.run(command, cwd=folder, env=variables, stdout=subprocess.DEVNULL, check=True)
+        seconds = time.perf_counter() - started
+        check = float(Path(folder, "check_seconds").read_text())
+    return f"the check of the workers takes {check:.2f} of {seconds:.0f} s, or {check / seconds:.2%}"
+
+
 def precompile(source: Path) -> None:
     """Compile the package in ``source``, as its installation would."""
     subprocess.run([sys.executable, "-m", "compileall", "-q", "camac_dra"], cwd=source, check=True)
@@ -79,6 +105,7 @@ def main() -> None:
     parser.add_argument("--against", metavar="COMMIT", help="Also measure this commit.")
     parser.add_argument("--repeats", type=positive(int), default=1, metavar="N", help="Run each N times.")
     parser.add_argument("--uncompiled", action="store_true", help="Include Numba's compilation in each run.")
+    parser.add_argument("--worker-check", action="store_true", help="Time only the check of two workers.")
     parser.add_argument("--quick", action="store_true", help="Run only a few episodes of one configuration.")
     parser.add_argument("--json", type=Path, metavar="FILE", help="Also write the results to FILE as JSON.")
     options = parser.parse_args()
@@ -92,6 +119,9 @@ def main() -> None:
             precompile(source)
         for name in (options.only or (["fast"] if options.quick else list(CONFIGS))) * options.repeats:
             arguments = () if name == MAIN_JOB else ("--config", name, *(QUICK if options.quick else ()))
+            if options.worker_check:
+                print(f"{name}: {describe_worker_check(*arguments)}", flush=True)
+                continue
             runs = {
                 version: run_command(source, *arguments, uncompiled=options.uncompiled)
                 for version, source in sources.items()

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import ray
 
@@ -23,7 +25,9 @@ from camac_dra.utils.schema import Config
 from tests.rllib.test_third_party import EXAMPLES
 from tests.training import differing_simulators
 from tests.training.differing_simulators import LENGTH, VARIABLE
+from tests.training.gate import Gate, gate_config
 from tests.training.test_foreign_training import KNIGHTS, foreign
+from tests.training.test_placements import opened
 
 pytestmark = [
     pytest.mark.slow,
@@ -143,6 +147,41 @@ def test_check_leaves_all_generators_as_they_are(tmp_path, caplog, worker) -> No
     check_workers(config, [worker])
     assert (states(), ray.get(worker.__ray_call__.remote(states), timeout=60)) == before
     assert not caplog.text
+
+
+def test_check_does_not_change_a_seeded_run(tmp_path) -> None:
+    scores = []
+    for is_checked in (False, True):
+        differing_simulators.NOISE.bit_generator.state = np.random.PCG64(5).state
+        with Experiment.start(depot(tmp_path, "Noisy", training__check_workers=is_checked)) as experiment:
+            experiment.train()
+            scores.append([row["score"] for row in experiment.loop.history.evaluations])
+    assert scores[0] == scores[1] != []
+
+
+class SlowGate(Gate):
+    """Holds its port long enough to meet an instance that does not wait for its turn."""
+
+    def step(self, actions: Any) -> Any:
+        time.sleep(0.2)
+        return super().step(actions)
+
+
+def test_nodes_take_turns_with_the_port_of_an_index(tmp_path, monkeypatch, caplog, worker) -> None:
+    other = ray.remote(num_cpus=0)(Idle).remote()
+    monkeypatch.setattr(worker_check, "_one_per_node", lambda workers: dict(zip("ab", workers, strict=True)))
+    (ports := tmp_path / "ports").mkdir()
+    config = gate_config(
+        tmp_path, {"ports": str(ports), "days": 7}, environment__factory=f"{__name__}.SlowGate"
+    )
+    ray.get(
+        [each.__ray_call__.remote(lambda actor: SlowGate.__name__) for each in (worker, other)], timeout=120
+    )
+    check_workers(config, [worker, other])
+    ray.kill(other)
+    assert not caplog.text
+    assert {state for _, state, _ in opened(ports)} == {"free"}
+    assert len({process for *_, process in opened(ports)}) == 3
 
 
 @pytest.mark.parametrize("name", list(scenarios()))
