@@ -324,7 +324,9 @@ class Experiment:
         if loop.halfway is None or loop.status not in (Status.COMPLETE, Status.OUT_OF_TIME):
             return None
         with spread_over(self.algorithm, self.config):
-            share = late_share(self.config, loop.history, loop.halfway)
+            share = late_share(
+                self.config, loop.halfway, self.algorithm.joint_policy(), loop.history.evaluations[-1]
+            )
         if share is None:
             return None
         limit = _LIMITS[loop.status]

@@ -2,49 +2,45 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
-import numpy as np
+from collections.abc import Mapping
+from typing import Any
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.third_party.competition import comparable_score
-from camac_dra.training.metrics import TrainingHistory
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.algorithms import bidding_spec
+from camac_dra.utils.schema.model import MOST_LIKELY, SAMPLED
 
-MIN_LATE_SHARE = 0.1  # steady learning at a linearly decaying rate would have 0.25
-MIN_STANDARD_ERRORS = 2.0
+# Shares of the gain over untrained agents. Steady learning at a linearly decaying rate gains 0.25 late.
+MIN_LATE_SHARE = 0.1
+MIN_CHANGE = 0.05
 
 
-def late_share(config: Config, history: TrainingHistory, halfway: JointPolicy) -> float | None:
-    """Return the share of a run's gain in validation that came after ``halfway``; None if it has converged.
+def late_share(
+    config: Config, halfway: JointPolicy, final: JointPolicy, validation: Mapping[str, Any]
+) -> float | None:
+    """Return the share of the gain over untrained agents that came after ``halfway``; None if it is small.
 
-    The training returns must show a rise too, which rules out chance. Only then are the ``halfway`` and the
-    starting agents validated, so short runs need no validations of their own.
+    Gains are those of sampled actions where possible, because the most likely ones improve in jumps. The
+    score in the action mode of the ``final`` agents' ``validation`` must have changed too, or sampling may
+    only have grown more certain. The test plays the validation episodes up to four times.
     """
-    if not _is_rising(history.episode_rewards):
+    if bidding_spec(config.model.bidding).pretrained:  # there are no untrained agents
         return None
-    first, last = history.evaluations[0], history.evaluations[-1]
 
-    def score(policy: JointPolicy | None) -> float:
+    def score(policy: JointPolicy | None, mode: str) -> float:
         assert policy is not None
-        policy.action_mode = last["action_mode"]
+        policy.action_mode = mode
         return comparable_score(held_out_measures(config, policy))
 
-    final = comparable_score(last)
-    late_gain = final - score(halfway)
-    if late_gain <= 0.0:
+    before, after = score(halfway, validation["action_mode"]), comparable_score(validation)
+    if not (change := abs(after - before)):
         return None
-    start = comparable_score(first) if first["iteration"] == 0 else score(with_starting_weights(halfway))
-    share = late_gain / max(final - start, late_gain)
-    return share if share >= MIN_LATE_SHARE else None
-
-
-def _is_rising(returns: Sequence[float]) -> bool:
-    """Return whether the last third of the episodes' ``returns`` is clearly above the middle third."""
-    _, middle, last = np.array_split(np.asarray(returns), 3)
-    if len(last) < 2:
-        return False
-    standard_error = np.sqrt(middle.var(ddof=1) / len(middle) + last.var(ddof=1) / len(last))
-    return bool(last.mean() - middle.mean() > MIN_STANDARD_ERRORS * standard_error)
+    mode = SAMPLED if SAMPLED in final.action_modes else MOST_LIKELY
+    if mode != validation["action_mode"]:
+        before, after = score(halfway, mode), score(final, mode)
+    gain = after - score(with_starting_weights(halfway), mode)
+    is_improving = 0.0 < MIN_LATE_SHARE * gain <= after - before <= gain and change >= MIN_CHANGE * gain
+    return (after - before) / gain if is_improving else None

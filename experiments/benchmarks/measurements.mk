@@ -21,7 +21,7 @@ PYJOBSHOP ?=
 BENCHMARL ?=
 
 # These measure results, not time, and run two at a time.
-shared := holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
+shared := continuing holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
 alone := talking_shop job_shop order_book schedule third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live running_shop year_wide year_long messaging overhead sizes chaos user_agents cluster scaling many_workers days miscounts eviction namespaces cgroups
 
@@ -81,6 +81,7 @@ overhead := deployment.py --only overhead
 sizes := deployment.py --only sizes
 chaos := deployment.py --only chaos
 user_agents := user_agents.py
+continuing := continuing.py
 days := plants.py --only days
 miscounts := plants.py --only miscounts --seeds 1 4
 eviction := plants.py --only eviction --seeds 1 4

@@ -1,4 +1,4 @@
-# The search space of experiments/tune.py, keyed by dotted setting path. Distributions: uniform and loguniform
+# A search space for the tune command, keyed by dotted setting path. Distributions: uniform and loguniform
 # (between two numbers), randint (integers, both ends inclusive), choice (one of a list), grid (all of a list).
 
 model.learning_rate: {loguniform: [1e-4, 1e-2]}

@@ -1,7 +1,5 @@
 """A simulator whose number of agents and load are options."""
 
-from pathlib import Path
-
 import numpy as np
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
@@ -14,9 +12,9 @@ DAYS = 5
 class Stores(ParallelEnv):
     """Each store should order the level that its demand and its own number call for."""
 
-    def __init__(self, stores=(0, 1), load=20.0, features=1, levels=3, continuous=False, load_file=None):
+    def __init__(self, stores=(0, 1), load=20.0, features=1, levels=3, continuous=False):
         self.possible_agents = [f"store_{number}" for number in stores]
-        self.load = load if load_file is None else float(Path(load_file).read_text())
+        self.load = load
         self._observations = spaces.Box(0, self.load, (features,))
         self._actions = spaces.Box(0, 2, (1,)) if continuous else spaces.Discrete(levels)
 

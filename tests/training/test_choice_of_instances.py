@@ -13,10 +13,12 @@ from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.run_sampling import RunEnvironment
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.training.environments import vector_factory
+from camac_dra.training.experiment import Experiment
 from camac_dra.training.rollout.sampling import EnvRunner
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from tests.rllib.test_auctions import configured, shop
+from tests.training.small_runs import train
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
 NUM_SHOPS = 12
@@ -77,3 +79,34 @@ def test_rllib_shuffles_only_in_training_workers(
 def test_rllib_without_arrays_shuffles_in_workers(orders: str, worker: int) -> None:
     env = RunEnvironment(EnvContext({"run": config_of("manufacturing", orders)}, worker))
     assert env.core.dynamics.shuffles_instances == bool(worker)
+
+
+@pytest.mark.parametrize("num_batches", [1, 2])
+def test_new_episodes_of_a_resumed_run_go_on_in_the_file(orders: str, num_batches: int) -> None:
+    config = config_of("job_shop", orders)
+    factory = vector_factory(config)
+    learner = PPO(config, PolicyMapping.of(factory(1, 0)))
+    runner = EnvRunner(config, factory, PPO, learner.team, list(learner.policies.values()))
+    steps = num_batches * 8 * runner.env.episode_length
+    runner.reset_episodes(steps)
+    assert running(runner.env) == [1 + (8 * num_batches + index) % NUM_SHOPS for index in range(8)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", ["AuctionPPO", "PPO"])
+def test_a_resumed_rllib_run_goes_on_in_the_file(ray_session, orders, tmp_path, algorithm) -> None:
+    settings = {
+        "environment.dynamics.options": {"orders": orders},
+        "training.algorithm": algorithm,
+        "training.total_envs": 4,
+        "training.num_episodes": 4,
+        "training.evaluation_episodes": 1,
+        "training.output_dir": str(tmp_path),
+    } | (
+        {"training.rollouts_per_problem": 2} if algorithm == "AuctionPPO" else {"training.fragment_length": 2}
+    )
+    _, run = train(build_config("job_shop", settings))
+    with Experiment.resume(run, {"training.num_episodes": 8}) as resumed:
+        env = resumed.algorithm.rllib.env_runner.env.core
+        env.reset(0)
+        assert running(env) == ([3, 4, 3, 4] if algorithm == "AuctionPPO" else [5, 6, 7, 8])

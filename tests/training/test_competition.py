@@ -165,7 +165,7 @@ def test_search_ranks_trials_by_their_return_against_random_play(tmp_path, monke
     monkeypatch.setattr(search.tune, "report", reports.append)
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "trial"))
     config = nim(tmp_path, model__learning_rate=0.01, training__evaluation_episodes=50)
-    search.run_trial({}, config=config, folder=str(tmp_path))
+    search.run_trial({}, config=as_yaml(config), folder=str(tmp_path))
     evaluations = json.loads((tmp_path / "trial" / "metrics.json").read_text())["evaluations"]
     assert any(row["lead"] for row in evaluations)  # a lead depends on the trial's own earlier policies
     assert [report[search.SCORE] for report in reports] == [row["against_random"] for row in evaluations]

@@ -45,7 +45,7 @@ def trial(request, config, monkeypatch):
     monkeypatch.setattr(tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: NAME))
     monkeypatch.setattr(tune, "report", lambda metrics: None)
     if request.param == "search":
-        return lambda: run_trial({}, config=config, folder=config.training.output_dir)
+        return lambda: run_trial({}, config=as_yaml(config), folder=config.training.output_dir)
     return lambda: execute_run({"run": {"name": NAME, "algorithm": OWN}}, configs={NAME: as_yaml(config)})
 
 

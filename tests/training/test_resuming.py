@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 from itertools import count
 from pathlib import Path
@@ -14,6 +15,7 @@ import pytest
 
 from camac_dra.models.checkpoints import read_checkpoint, write_checkpoint
 from camac_dra.run import main
+from camac_dra.training import training_loop
 from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
@@ -377,3 +379,33 @@ def test_changed_file_of_a_third_party_environment_is_reported(tmp_path: Path, c
         data.write_text(text)
         Experiment.resume(source, options=SessionOptions(trust=True)).close()
         assert ("levels.txt: has changed" in caplog.text) == is_reported
+
+
+def test_a_signal_saves_the_last_iteration_before_the_running_one_ends(small: Any, monkeypatch) -> None:
+    """``ray job stop`` kills the process 3 s after its SIGTERM."""
+    monkeypatch.setattr(training_loop, "TRAINING_PER_SNAPSHOT", 0)
+    config = small(training__checkpoint_interval=100, training__evaluation_interval=None)
+    with Experiment.start(config) as experiment:
+        learner, killed = experiment.algorithm.learner, experiment.run.path.with_name("killed")
+        update = learner.update
+
+        def update_and_stop(*arguments: Any) -> Any:
+            metrics = update(*arguments)
+            if experiment.algorithm.counters.iterations == 3:
+                signal.raise_signal(signal.SIGTERM)
+                shutil.copytree(experiment.run.path, killed)
+            return metrics
+
+        learner.update = update_and_stop
+        assert experiment.train() is Status.INTERRUPTED
+    assert max((killed / "checkpoints").iterdir()).name == "iteration_000003"
+    resume(killed)
+    assert_same_training(train(config)[1], killed)
+
+
+def test_a_snapshot_keeps_the_metrics_of_its_iteration(small: Any) -> None:
+    with Experiment.start(small(training__evaluation_interval=1)) as experiment:
+        snapshot = experiment.loop.snapshot()
+        before = json.dumps(snapshot.metrics)
+        experiment.train()
+    assert json.dumps(snapshot.metrics) == before

@@ -7,6 +7,8 @@ import importlib.util
 import itertools
 import os
 import signal
+import subprocess
+import sys
 import warnings
 from pathlib import Path
 from types import SimpleNamespace
@@ -19,6 +21,7 @@ from camac_dra.training.studies import search
 from camac_dra.training.studies.search import Search, read_space, run_trial
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
+from tests.training.stores import stores
 
 SPACE = "model.learning_rate: {grid: [1e-3, 3e-3]}\ntraining.num_epochs: {randint: [1, 2]}\n"
 
@@ -218,7 +221,7 @@ def test_interrupted_trial_resumes(tiny: Any, tmp_path: Path, monkeypatch: pytes
 
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "t1"))
     monkeypatch.setattr(search.tune, "report", report)
-    config = tiny()
+    config = as_yaml(tiny())
     folder = str(tmp_path / "trials")
     with pytest.raises(KeyboardInterrupt, match="the machine went down"):
         run_trial({"model.learning_rate": 2e-3}, config=config, folder=folder)
@@ -241,3 +244,36 @@ def test_tune_script_rejects_invalid_options(root: Path, capsys: pytest.CaptureF
     assert "--samples: must be at least 1, got 0" in capsys.readouterr().err
     assert script.main(["--space", space, "--training.num_epoch", "3"]) == 2
     assert "training.num_epoch" in capsys.readouterr().err
+
+
+@pytest.mark.ray
+@pytest.mark.slow
+def test_the_command_tunes_a_simulator_that_reads_a_relative_path(root: Path, tmp_path: Path) -> None:
+    (tmp_path / "load.txt").write_text("30")
+    (tmp_path / "space.yaml").write_text("model.learning_rate: {grid: [0.01, 1e-9]}")
+    (tmp_path / "mine.py").write_text(
+        "from tests.training.stores import Stores\n"
+        "def make(): return Stores(load=float(open('load.txt').read()))"
+    )
+    config = stores(training__num_episodes=160).with_value("environment.factory", "mine.make")
+    (tmp_path / "base.yaml").write_text(as_yaml(config))
+    words = "-m camac_dra.run tune --config base.yaml --space space.yaml --samples 1"
+    variables = os.environ | {"PYTHONPATH": str(root)}
+    done = subprocess.run(
+        [sys.executable, *words.split()],
+        cwd=tmp_path,
+        env=variables,
+        capture_output=True,
+        text=True,
+        timeout=200,
+    )
+    assert done.returncode == 0, done.stderr
+    with (tmp_path / "runs/search/results.csv").open() as file:
+        assert [row["status"] for row in csv.DictReader(file)] == ["complete"] * 2
+    assert "learning_rate: 0.01" in (tmp_path / "runs/search/best.yaml").read_text()
+
+
+def test_code_in_a_script_is_refused_before_any_trial(tmp_path: Path) -> None:
+    config = stores().with_value("environment.baselines", ["__main__.rule"])
+    with pytest.raises(ConfigurationError, match=r"environment\.baselines: .* cannot import __main__\.rule"):
+        Search(config, {}, tmp_path, 1)

@@ -39,12 +39,14 @@ from camac_dra.training.persistence.run_directory import (
 )
 from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
 from camac_dra.utils.cluster.ray_session import in_short, resources_of
-from camac_dra.utils.config.config_file import read_config_file
+from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
+from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
 from camac_dra.utils.file_handler import FileHandler, atomic_write_text, writable_directory
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.base import SCRIPT
 
 TRIALS = "trials"
 TUNE = "tune"
@@ -81,7 +83,16 @@ class Search:
         `read_space` describes the format of ``space``. The search runs ``samples`` trials for each
         combination of the values of the ``grid`` settings. With no such settings, it runs ``samples`` trials
         in total.
+
+        Raises:
+            ConfigurationError: ``config`` names code in a script or notebook, which trials cannot import.
         """
+        for setting, code in find_code_settings(config).items():
+            if path := next((text for text in iter_strings(code) if text.startswith(SCRIPT)), None):
+                raise ConfigurationError(
+                    f"{setting}: trials run in other processes, which cannot import {path} from a script or "
+                    "notebook. Move it into a module"
+                )
         interval = config.training.min_evaluation_interval  # ASHA needs regular scores
         self._config = config.with_value("training.evaluation_interval", interval)
         self._space = space
@@ -166,7 +177,7 @@ class Search:
     def _tuner(self, *, resume: bool) -> Tuner:
         folder = self._folder.resolve()
         space = domains(self._space)
-        work = partial(run_trial, config=self._config, folder=str(folder / TRIALS))
+        work = partial(run_trial, config=as_yaml(self._config), folder=str(folder / TRIALS))
         work.__name__ = "trial"  # type: ignore[attr-defined]  # Tune reads this name
         trainable = tune.with_resources(work, resources_of(self._config))
         if resume:
@@ -239,12 +250,12 @@ class Search:
         return Trial(path.name, max(scores, default=None), steps, status, settings)
 
 
-def run_trial(settings: dict[str, Any], *, config: Config, folder: str) -> None:
+def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
     """Start or resume one trial in this process, and report every evaluation to Tune."""
     prepare_trial_process()
     name = tune.get_context().get_trial_id()
     overrides = {**settings, "training.name": name, "training.output_dir": folder}
-    with open_trial(build_config(config, overrides)) as experiment:
+    with open_trial(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
         experiment.loop.on_evaluation = report
         experiment.train()
 
