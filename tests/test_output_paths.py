@@ -29,6 +29,7 @@ INPUTS = {
     "--data",
     "--price",
     "--quotas",
+    "--space",
     "config",
     "orders",
     "file",

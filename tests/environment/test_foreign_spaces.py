@@ -190,7 +190,9 @@ def test_own_mask_leaves_the_padding_masked() -> None:
 
 
 @pytest.mark.parametrize(
-    "space", [Repeated(LINE, 3), Simplex((3,)), spaces.Space(), spaces.Sequence(LINE), None], ids=str
+    "space",
+    [Repeated(LINE, 3), Simplex((3,)), spaces.Space(), spaces.Sequence(LINE), None],
+    ids=lambda space: type(space).__name__,
 )
 def test_unsupported_space_is_refused_wherever_it_stands(space: Any) -> None:
     nested = [] if space is None else [spaces.Tuple([space]), spaces.Dict(action_mask=space, obs=LINE)]
