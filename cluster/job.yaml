@@ -9,5 +9,7 @@ excludes: [
   "*.pem", "*.key", "*.p8", "*.p12", "*.pfx", "*.ppk", "*.jks", "*.keystore", "*.keytab", "*.kdbx", "id_rsa*",
   "id_dsa*", "id_ecdsa*", "id_ed25519*", "ray_bootstrap_*", "*.env", "_netrc", "kubeconfig", "credentials",
   "*credentials*.json", "credentials.y*ml", "client_secret*.json", "token.json", "secrets.json",
-  "secrets.y*ml", "secrets.toml", "service*account*.json", "auth_token", "**/secrets/*", "**/credentials/*",
+  "secrets.y*ml", "secrets.toml", "service*account*.json", "auth_token", "credentials.csv",
+  "*accesskeys.csv", "api_key*.txt", "token.txt", "secret.txt", "secrets.txt", "key.json",
+  "**/secrets/*", "**/credentials/*",
 ]

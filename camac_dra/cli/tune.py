@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES
 from camac_dra.cli.output import format_command
 from camac_dra.cli.session import cluster_address, prepare_session
+from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, flag, option, output_option, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -26,12 +27,12 @@ OPTIONS = {
         required=True,
     ),
     "--samples": option(
-        "N", "Draw N samples from the search space. The default is 16.", type=int, default=16
+        "N", "Draw N samples for each point of any grid. The default is 16.", type=int, default=16
     ),
     "--output": output_option(
         "DIR", "Store the search in this folder. The default is runs/search.", default="runs/search"
     ),
-    "--resume": flag("Resume the search in the --output folder."),
+    "--resume": flag("Resume the search in the --output folder. Repeat all other options too."),
 }
 
 
@@ -49,7 +50,7 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     folder = Path(args.output)
     search = Search(config, space, folder, args.samples)
     num_trials = args.samples * num_grid_points(space)
-    display.say(f"{num_trials} trials of {search.processes} processes each, in {folder}")
+    display.say(f"{num_trials} trials in {folder}; if interrupted, repeat the command with --resume")
     with ray_session(
         max(available_cores(), search.processes) - 1,
         cluster_address(args),
@@ -58,18 +59,20 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         say=display.say,
     ):
         trials = search.run(resume=args.resume)
-    _print_trials(trials[:MAX_ROWS], list(space))
+    _print_trials(trials[:MAX_ROWS], list(space), ScoreMetric.of(config.environment))
     print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")
     print(f"Train:       {format_command('--config', folder / BEST)}")
     return 0
 
 
-def _print_trials(trials: list[Trial], settings: list[str]) -> None:
-    headings = (f"{name.rpartition('.')[2]:>14}" for name in settings)
-    print(f"{'score':>10}", f"{'env steps':>10}", *headings, "status", sep="  ")
+def _print_trials(trials: list[Trial], settings: list[str], metric: ScoreMetric | None) -> None:
+    name, factor = ("score", 1.0) if metric is None else (metric.key, metric.factor)
+    print(f"Trials by their best {name} in validation:")
+    headings = (f"{path.rpartition('.')[2]:>14}" for path in settings)
+    print(f"{name:>10}", f"{'env steps':>10}", *headings, "status", sep="  ")
     for trial in trials:
-        score = "" if trial.score is None else f"{trial.score:.5g}"
-        values = (trial.settings[name] for name in settings)
+        score = "" if trial.score is None else f"{trial.score / factor:.5g}"
+        values = (trial.settings[path] for path in settings)
         cells = (f"{value:>14.4g}" if isinstance(value, float) else f"{value!s:>14}" for value in values)
         print(f"{score:>10}", f"{trial.env_steps:>10,}", *cells, trial.status, sep="  ")
 

@@ -232,7 +232,10 @@ def _transfer_obstacle(
     ``new_shape`` is the shape of its observations.
     """
     if trained.environment.factory is not None or problem.factory is not None:
-        return "environment.factory must be null, since third-party observations may depend on the agents"
+        return (
+            "start a run from it with training.initial_checkpoint, since third-party observations may depend "
+            "on the agents"
+        )
     kinds = (trained.environment.observation_type, problem.observation_type)
     if len(team.policies) > 1 and {*team.agent_ids} != {*problem.agent_ids}:
         return (

@@ -154,6 +154,19 @@ class ObservationScaler(nn.Module):
         self.mean.copy_(torch.from_numpy(moments.mean))
         self.scale.copy_(torch.from_numpy(1.0 / moments.std))
 
+    @torch.no_grad()
+    def refit_clipped(self, moments: RunningMoments) -> None:
+        """Like `set_moments`, but only for features that reach the clip within a standard deviation."""
+        moments.check_finite("observations")
+        deviation = np.sqrt(moments.squares / max(moments.count, 1.0))
+        mean, deviation, std = torch.from_numpy(np.stack([moments.mean, deviation, moments.std])).to(
+            self.mean
+        )
+        is_clipped = ((mean - self.mean).abs() + deviation) * self.scale > self.clip
+        if moments.count:
+            self.mean[is_clipped] = mean[is_clipped]
+            self.scale[is_clipped] = 1.0 / std[is_clipped]
+
 
 class EntityScaler(ObservationScaler):
     """An observation scaler for observations (..., E, F + 1) that have one row per visible entity.

@@ -31,7 +31,7 @@ from camac_dra.rllib.run_sampling import (
     RunEnvironment,
     TimedEnvRunner,
 )
-from camac_dra.rllib.scaling import ObservationScaling
+from camac_dra.rllib.scaling import ClippedScaling, ObservationScaling
 from camac_dra.rllib.strict import make_strict, with_mixin
 from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
@@ -97,8 +97,12 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
-    if not training.keeps_scaling:
-        callbacks += [ObservationScaling] * training.normalize_observations
+    if training.normalize_observations and not training.keeps_scaling:
+        callbacks.append(ObservationScaling)
+    elif (
+        training.normalize_observations and training.algorithm != AUCTION_PPO
+    ):  # a shop's features are relative
+        callbacks.append(ClippedScaling)
     num_envs, steps = sampled(run)
     total_envs = num_envs * max(1, training.num_workers)
     if training.num_learners > total_envs:

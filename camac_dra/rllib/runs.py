@@ -210,10 +210,9 @@ class RLlibTraining:
         temperatures = initial.learner_state.get(LOG_TEMPERATURES, {})
         for (policy, source), actor in zip(initial.sources.items(), initial.policy.actors, strict=True):
             weights = state["weights"][policy]
-            critics = {
-                key: value for key, value in weights.items() if not key.startswith(Actor.INFERENCE_PREFIXES)
-            }
-            weights |= initial.training_weights(policy, critics) | weights_with_scaling(actor)
+            weights |= initial.weights(policy, weights, Actor.INFERENCE_PREFIXES) | weights_with_scaling(
+                actor
+            )
             if source in temperatures:
                 state[LOG_TEMPERATURES][policy] = temperatures[source]
         self._attempt(lambda: self._send_state(state))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -108,6 +109,8 @@ class ObservationScaling(RLlibCallback):
     keeps its scaling. One whose weights were replaced continues from the statistics in those weights.
     """
 
+    _only_clipped = False
+
     def __init__(self) -> None:
         """Start with empty statistics."""
         self._moments: dict[str, RobustMoments] = {}  # by module
@@ -141,8 +144,7 @@ class ObservationScaling(RLlibCallback):
         updated = {name for name, metrics in results.items() if metrics.get(NUM_MODULE_STEPS_TRAINED, 0) > 0}
         trained = _on_learners(algorithm, lambda learner: _trained_moments(learner, updated))
         for name, current in trained.items():
-            if not _are_equal(current, self._applied.get(name)):
-                self._moments[name] = RobustMoments.from_running_moments(current)
+            self._adopt(name, current)
         changed = set()
         groups = [algorithm.eval_env_runner_group]
         if _samples_during_learning(algorithm.config):
@@ -159,9 +161,24 @@ class ObservationScaling(RLlibCallback):
                     changed.add(name)
         if changed:
             moments = {name: self._moments[name].without_outliers() for name in changed}
-            self._applied |= _on_learners(algorithm, lambda learner: _apply_moments(learner.module, moments))
+            apply = partial(_apply_moments, moments=moments, only_clipped=self._only_clipped)
+            self._applied |= _on_learners(algorithm, lambda learner: apply(learner.module))
             for group in filter(None, groups):
-                group.foreach_env_runner(lambda runner: _apply_moments(runner.module, moments))
+                group.foreach_env_runner(lambda runner: apply(runner.module))
+
+    def _adopt(self, name: str, current: RunningMoments) -> None:
+        """Continue from a network's ``current`` moments, if they are not the ones that this callback set."""
+        if not _are_equal(current, self._applied.get(name)):
+            self._moments[name] = RobustMoments.from_running_moments(current)
+
+
+class ClippedScaling(ObservationScaling):
+    """RLlib callback that keeps the scaling of trained weights, except for features that it mostly clips."""
+
+    _only_clipped = True
+
+    def _adopt(self, name: str, current: RunningMoments) -> None:
+        self._moments.setdefault(name, RobustMoments.empty(len(current.mean)))
 
 
 def _samples_during_learning(config: Any) -> bool:
@@ -230,13 +247,16 @@ def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedE
     }
 
 
-def _apply_moments(module: MultiRLModule, moments: dict[str, RunningMoments]) -> dict[str, RunningMoments]:
+def _apply_moments(
+    module: MultiRLModule, moments: dict[str, RunningMoments], *, only_clipped: bool
+) -> dict[str, RunningMoments]:
     """Set the moments of the policies that ``module`` has, and return them as the networks store them."""
     actors = {name: actor for name, actor in _get_actors(module).items() if name in moments}
     for name in actors:
         for part in module[name].unwrapped().modules():
             if isinstance(part, _FromRaw):
-                part.set_moments(moments[name])
+                update = part.refit_clipped if only_clipped else part.set_moments
+                update(moments[name])
     return {name: actor.observation_scaler.moments() for name, actor in actors.items()}
 
 

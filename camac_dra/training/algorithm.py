@@ -456,12 +456,12 @@ def make_algorithm(
 def _make_learner(config: Config, team: PolicyMapping, initial: InitialAgents | None) -> Learner:
     learner = learner_class_for(config)(config, team)
     if initial is not None:
-        weights = {}
-        for (name, policy), actor in zip(learner.policies.items(), initial.policy.actors, strict=True):
-            fresh = policy.state_dict().items()
-            critics = {key: value for key, value in fresh if not key.startswith(policy.INFERENCE_PREFIXES)}
-            weights[name] = initial.training_weights(name, critics) | actor.inference_weights()
-        learner.start_from(weights)
+        learner.start_from(
+            {
+                name: initial.weights(name, policy.state_dict(), policy.INFERENCE_PREFIXES)
+                for name, policy in learner.policies.items()
+            }
+        )
     return learner
 
 

@@ -332,8 +332,8 @@ class Experiment:
         limit = _LIMITS[loop.status]
         command = with_setting(loop.resume_command, limit, 2 * self.config.value_at(limit))
         return (
-            f"The agents were still improving: {100 * share:.0f} % of their gain in validation came late in "
-            f"the run. To train twice as long:\n  {command}"
+            f"The agents were still improving: {100 * share:.0f} % of their gain in validation came in the "
+            f"second half. To train twice as long:\n  {command}"
         )
 
     def is_evaluated(self) -> bool:

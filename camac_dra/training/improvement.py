@@ -42,5 +42,7 @@ def late_share(
     if mode != validation["action_mode"]:
         before, after = score(halfway, mode), score(final, mode)
     gain = after - score(with_starting_weights(halfway), mode)
-    is_improving = 0.0 < MIN_LATE_SHARE * gain <= after - before <= gain and change >= MIN_CHANGE * gain
-    return (after - before) / gain if is_improving else None
+    if gain <= 0.0 or change < MIN_CHANGE * gain:
+        return None
+    share = (after - before) / gain
+    return share if MIN_LATE_SHARE <= share <= 1.0 else None  # a rise after a fall may be chance

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 import torch
+from gymnasium import spaces
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
@@ -77,20 +78,22 @@ class InitialAgents:
                 raise _other_environment(checkpoint.team, team, next(iter(misfits.values())))
             actor.load_inference_weights(weights)
 
-    def training_weights(self, policy: str, fresh: Mapping[str, torch.Tensor]) -> Weights:
-        """Return the replacements for the ``fresh`` weights of a policy's critics and target networks.
+    def weights(self, policy: str, network: Mapping[str, torch.Tensor], acting: tuple[str, ...]) -> Weights:
+        """Return replacements for the weights of a policy's ``network``, whose actor's start with ``acting``.
 
-        A network that is missing or has other shapes, such as a centralised critic for another number of
-        agents, is left out with a warning.
+        A critic or target network that is missing or has other shapes, such as a centralised critic for
+        another number of agents, is left out with a warning.
         """
+        fresh = {name: value for name, value in network.items() if not name.startswith(acting)}
         weights = self._fitted(policy, fresh)
         misfits = _misfits(weights, fresh)
         if misfits:
             warn_once(
-                f"{_SETTING}: the agents keep their policies, but not {', '.join(misfits)}, "
-                f"which only training uses: {next(iter(misfits.values()))}"
+                f"{_SETTING}: the policies are loaded, but a critic that differs from the source's starts "
+                f"afresh ({'; '.join(misfits.values())})"
             )
-        return {name: weights[name] for name in fresh if _network_of(name) not in misfits}
+        critics = {name: weights[name] for name in fresh if _network_of(name) not in misfits}
+        return critics | self.policy.actors[self._team.policies.index(policy)].inference_weights()
 
     def _fitted(self, policy: str, needed: Mapping[str, torch.Tensor]) -> Weights:
         """Return the saved weights of a policy, with the inputs of the new team's one-hot ids.
@@ -203,7 +206,11 @@ def _check_unchanged(config: Config, run: str) -> None:
 def _check_same_spaces(source: PolicyMapping, team: PolicyMapping) -> None:
     """Raise `CheckpointError` if inputs or outputs have another meaning, even though the weights may fit."""
     has_same_features = source.environment_shape[-1] == team.environment_shape[-1]
-    if not has_same_features or type(source.action_space) is not type(team.action_space):
+    actions = team.action_space
+    has_same_actions = source.action_space == actions
+    if isinstance(actions, spaces.Discrete | spaces.Box):  # the weights decide about their sizes
+        has_same_actions = type(source.action_space) is type(actions)
+    if not (has_same_features and has_same_actions):
         raise _other_environment(source, team)
     if bool(source.num_ids) != bool(team.num_ids):
         raise CheckpointError(
@@ -243,7 +250,7 @@ def _misfits(weights: Weights, needed: Mapping[str, torch.Tensor]) -> dict[str, 
     misfits: dict[str, str] = {}
     for name, value in needed.items():
         if name not in weights:
-            misfits.setdefault(_network_of(name), f"{name} is missing")
+            misfits.setdefault(_network_of(name), f"the source has no {name}")
         elif (shape := weights[name].shape) != value.shape:
             misfits.setdefault(_network_of(name), f"{name}: {tuple(shape)}, here {tuple(value.shape)}")
     return misfits

@@ -64,7 +64,7 @@ from camac_dra.utils.time_limit import TimeLimit, duration, time_limit
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
 GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
 TRAINING_PER_VALIDATION = 10  # the lowest ratio of their steps, with ``evaluation_interval: auto``
-TRAINING_PER_SNAPSHOT = 50  # the lowest ratio of their durations
+TRAINING_PER_SNAPSHOT = 50  # the least time between two snapshots, in multiples of the time to take one
 
 
 class Status(Enum):
@@ -252,6 +252,7 @@ class TrainingLoop:
                 self._save()
                 self._write_metrics(status)
                 if needs_evaluation:
+                    self._show_progress()
                     self.on_evaluation(self.history.evaluations[-1])
         except TrainingDivergedError as error:
             self._write_metrics(Status.DIVERGED)

@@ -12,28 +12,23 @@ import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import cloudpickle
 import numpy as np
-from gymnasium.vector.utils import batch_space
 
-from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.foreign.instance import preserved_shared_generators
-from camac_dra.environment.foreign.placements import CHECKS
 from camac_dra.environment.foreign.processes import START_SECONDS, spare_processes
-from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.utils.child_process import ChildProcess
 from camac_dra.utils.cluster.ray_internals import actor_id, job_actors
 from camac_dra.utils.cluster.ray_session import in_short
-from camac_dra.utils.errors import ConfigurationError, WorkerStartError
+from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.local_files import missing_files
 
@@ -60,12 +55,13 @@ def check_workers(config: Config, workers: Sequence[Any]) -> None:
     """
     if not (workers and config.training.check_workers):
         return
-    evaluated = [config.for_validation(), config.held_out()] * is_spread(config.training.num_workers)
+    variants = [config]
+    if is_spread(config.training.num_workers):
+        variants += [variant for variant in (config.for_validation(), config.held_out()) if variant != config]
     try:
         by_node = _one_per_node(workers)
-        variants = [config, *(variant for variant in evaluated if variant != config)]
         found = next(filter(None, (_find_difference(variant, by_node) for variant in variants)), None)
-    except Exception as error:  # noqa: BLE001 (if the user's code or a node fails, training reports it)
+    except Exception as error:  # noqa: BLE001 (if a node or the simulator fails here, training reports it)
         logger.warning("Could not check that the workers play the same problem: %s", in_short(error))
         return
     if found is not None:
@@ -96,21 +92,23 @@ def _find_difference(config: Config, workers: Mapping[str, Any]) -> str | None:
     started = time.monotonic()
     own = _play(config)
     seconds = START_SECONDS + SLOWDOWN * (time.monotonic() - started)
-    # An index may stand for a port or a licence, which only one instance at a time can hold.
-    in_turn = config.environment.factory is not None and ForeignFactory.of(config.environment).takes_indices
+    in_turn = task_for(config, probe=False).takes_indices()
     on_workers = partial(_call_workers, workers, seconds=seconds, in_turn=in_turn)
-    if _tolerates_neighbour(config, own):
-        episodes = on_workers(partial(_play, config)).values()
+    if tolerates_neighbour := _tolerates_neighbour(config, own):
+        episodes = on_workers(partial(_try_playing, config)).values()
         if not any(_difference(own, episode) for episode in episodes):
             return None
     if _difference(own, _play(config)):
         raise ConfigurationError(_UNREPEATABLE)
     play_anew = partial(_play_in_new_process, config, seconds)
-    new, theirs = play_anew(0), on_workers(partial(play_anew, 0))
-    for expected, hash_seeds in ((new, [0]), (own, HASH_SEEDS)):
-        for node, episode in theirs.items():
+    anew, by_node = _checked(play_anew(0)), on_workers(partial(play_anew, 0))
+    if not tolerates_neighbour:  # a worker's own instance may be the cause of a failure
+        by_node = {node: _checked(episode) for node, episode in by_node.items()}
+    # Like a worker, a new process lacks a script's changes to modules. Only `own` shows those.
+    for expected, hash_seeds in ((anew, [0]), (own, HASH_SEEDS)):
+        for node, episode in by_node.items():
             if difference := _difference(expected, episode):
-                if any(_difference(new, play_anew(hash_seed)) for hash_seed in hash_seeds):
+                if any(_difference(anew, play_anew(hash_seed)) for hash_seed in hash_seeds):
                     raise ConfigurationError(f"{_UNREPEATABLE} in another process")
                 missing = _call_workers({node: workers[node]}, missing_files, seconds)[node]
                 return "\n".join([f"the worker on {node} plays another problem: {difference}", *missing])
@@ -138,8 +136,10 @@ def _call_workers(
     return results
 
 
-def _difference(expected: Episode, episode: Episode) -> str | None:
-    """Describe the first difference beyond rounding. Episodes of unequal length differ in their agents."""
+def _difference(expected: Episode, episode: Episode | str) -> str | None:
+    """Describe a failure or the first difference beyond rounding. Unequal lengths show in the agents."""
+    if isinstance(episode, str):
+        return f"the episode fails only there, with: {episode}"
     tolerance = ROUNDING
     for (name, ours), theirs in zip(expected.items(), episode.values(), strict=False):
         if ours.shape != theirs.shape:
@@ -159,13 +159,14 @@ def _difference(expected: Episode, episode: Episode) -> str | None:
 def _play(config: Config, *, is_disturbed: bool = False) -> Episode:
     """Record up to `MAX_STEPS` of an episode. If ``is_disturbed``, a second instance comes and goes."""
     seed_global_generators(0)
+    task = task_for(config, probe=False)
     episode: Episode = {}
-    with closing(_environment(config, 0)) as env:
+    with closing(task.make_check_env(0)) as env:
         episode["first observations"] = env.reset(0)[0].copy()
         if is_disturbed:
-            with preserved_global_generators(), closing(_environment(config, 1)) as other:
+            with preserved_global_generators(), closing(task.make_check_env(1)) as other:
                 other.reset(1)
-        for step, actions in zip(range(1, MAX_STEPS + 1), _random_actions(config, env), strict=False):
+        for step, actions in zip(range(1, MAX_STEPS + 1), task.random_actions(env), strict=False):
             result = env.step(actions)
             arrays = {
                 "random actions": actions[0],
@@ -179,28 +180,22 @@ def _play(config: Config, *, is_disturbed: bool = False) -> Episode:
     return episode
 
 
-def _environment(config: Config, number: int) -> Any:
-    """Return one environment. A third party's has an index that training and evaluation leave free."""
-    if config.environment.factory is None:
-        return vector_factory(config)(1, 0)
-    factory = replace(ForeignFactory.of(config.environment), metrics={})
-    return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
+def _try_playing(config: Config) -> Episode | str:
+    """Return the result of `_play`, or the message of the simulator's error."""
+    try:
+        return _play(config)
+    except CamacError as error:
+        return in_short(error)
 
 
-def _random_actions(config: Config, env: Any) -> Iterator[np.ndarray]:
-    """Yield the same actions (1, N, ...) in every process, as far as their spaces and masks agree."""
-    if config.environment.factory is None:
-        space = batch_space(env.single_action_space, len(env.agent_ids))
-        space.seed(0)
-        while True:
-            yield space.sample()[None]
-    policy = RandomPolicy()
-    while True:
-        yield policy.actions_in(env)
+def _checked(episode: Episode | str) -> Episode:
+    if isinstance(episode, str):
+        raise ConfigurationError(episode)
+    return episode
 
 
-def _play_in_new_process(config: Config, seconds: float, hash_seed: int) -> Episode:
-    """Return the result of `_play` in a child process, or raise `OSError` if it fails or is late."""
+def _play_in_new_process(config: Config, seconds: float, hash_seed: int) -> Episode | str:
+    """Return the result of `_try_playing` in a child process, or raise `OSError` if that dies or is late."""
     variables = {"PYTHONHASHSEED": str(hash_seed), "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
     with closing(ChildProcess(_serve, variables=variables, quiet=True)) as child:
         deadline = threading.Timer(seconds, child.close)
@@ -213,4 +208,4 @@ def _play_in_new_process(config: Config, seconds: float, hash_seed: int) -> Epis
 
 
 def _serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
-    send(_play(cloudpickle.loads(receive())))
+    send(_try_playing(cloudpickle.loads(receive())))

@@ -274,7 +274,7 @@ def test_simulator_that_never_sets_all_ends_with_its_last_agent_after_a_bounded_
         monkeypatch.setattr(gymnasium_envs, name, value)
     for wait in (50, 5):
         simulator, (result,) = play(("", {"a": 1}, ALL_DONE, {}))
-        assert (len(simulator.acted), result.rewards.tolist()) == (1 + wait, [[1, 0, 0]])
+        assert (len(simulator.acted), result.rewards.tolist()) == (2 + wait, [[1, 0, 0]])
     assert "while '__all__' is false, but further steps brought no agent back" in caplog.text
 
 
@@ -289,6 +289,19 @@ def test_simulator_that_cannot_go_on_ends_with_its_last_agent(caplog):
     result = env.step(np.zeros((1, 3), int))
     assert (result.terminated.tolist(), result.truncated.tolist()) == ([[1, 1, 0]], [True])
     assert "further steps raised KeyError ('a')" in caplog.text
+
+
+def test_error_later_in_an_idle_period_is_the_simulators_error():
+    class Failing(Scripted):
+        def step(self, action_dict):
+            if len(self.acted) == 2:
+                raise FileNotFoundError("day2.csv")
+            return super().step(action_dict)
+
+    env = ForeignVectorEnvironment(partial(Failing, {"steps": [("", {}, ALL_DONE, {}), ("", {}, GO_ON, {})]}))
+    env.reset()
+    with pytest.raises(ConfigurationError, match=r"raised FileNotFoundError: day2\.csv"):
+        env.step(np.zeros((1, 3), int))
 
 
 def test_metrics_cover_the_idle_steps_before_the_first_and_after_the_last_agent():

@@ -85,3 +85,10 @@ class Single(Depot):
 
 def fee_reward(agent_id, allocation, resources):
     return FEE
+
+
+class Demanding(Depot):
+    """Cannot do without the variable."""
+
+    def __init__(self):
+        self.fee = float(os.environ[VARIABLE])

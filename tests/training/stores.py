@@ -12,11 +12,13 @@ DAYS = 5
 class Stores(ParallelEnv):
     """Each store should order the level that its demand and its own number call for."""
 
-    def __init__(self, stores=(0, 1), load=20.0, features=1, levels=3, continuous=False):
+    def __init__(self, stores=(0, 1), load=20.0, features=1, levels=3, continuous=False, base=0.0):
         self.possible_agents = [f"store_{number}" for number in stores]
         self.load = load
-        self._observations = spaces.Box(0, self.load, (features,))
-        self._actions = spaces.Box(0, 2, (1,)) if continuous else spaces.Discrete(levels)
+        self.base = base  # added to the observed demand
+        self._observations = spaces.Box(base, base + load, (features,))
+        choices = spaces.MultiDiscrete(levels) if isinstance(levels, list) else spaces.Discrete(levels)
+        self._actions = spaces.Box(0, 2, (1,)) if continuous else choices
 
     def observation_space(self, agent):
         return self._observations
@@ -31,7 +33,7 @@ class Stores(ParallelEnv):
     def _observe(self):
         shape = self._observations.shape
         self.demand = {name: self.rng.uniform(0, self.load, shape).astype("f") for name in self.agents}
-        return self.demand
+        return {name: demand + self.base for name, demand in self.demand.items()}
 
     def step(self, actions):
         self.day += 1

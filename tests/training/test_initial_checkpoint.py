@@ -1,5 +1,6 @@
 """Runs of every algorithm that start from trained agents, also on another problem."""
 
+import io
 import shutil
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS
 from tests.forecasting import forecast_problem
 from tests.training.small_runs import assert_same_training, metrics_of, resume, train
@@ -137,6 +139,33 @@ def test_agents_with_ids_act_as_before_in_another_team_and_load(settings, team, 
         torch.testing.assert_close(outputs(adapted, agent), outputs(original, agent))
 
 
+@pytest.mark.parametrize("trainer", ["own", pytest.param("rllib", marks=SLOW)])
+def test_a_feature_beyond_the_old_scaling_is_scaled_anew_and_learned(trainer):
+    settings = {"training.trainer": trainer, "training.num_episodes": 400}
+    _, source = train(stores(**settings))
+    _, run = train(starting_from(source, stores({"base": 1000.0}, **settings), {}))
+    first, *_, last = (row["score"] for row in metrics_of(run)["evaluations"])
+    assert first < -3 < -0.7 < last
+    before, after = (best(each).weights["shared"]["observation_scaler.mean"] for each in (source, run))
+    assert after[0] == pytest.approx(1010, abs=2)
+    assert torch.equal(after[1:], before[1:])
+
+
+def test_other_choices_of_the_same_width_are_refused():
+    _, source = train(stores({"levels": [2, 4]}))
+    with pytest.raises(CheckpointError, match=r"MultiDiscrete\(\[2 4\]\), here MultiDiscrete\(\[4 2\]\)"):
+        Experiment.start(starting_from(source, stores({"levels": [4, 2]})))
+
+
+def test_the_last_progress_line_shows_the_adapted_agents_score():
+    _, source = train(stores({"continuous": True}))
+    screen = io.StringIO()
+    _, run = train(starting_from(source, stores({"continuous": True}), {}), Display(screen))
+    first, last = (row["score"] for row in metrics_of(run)["evaluations"])
+    assert first != last
+    assert f"validation {last:.4g}" in screen.getvalue().splitlines()[-1]
+
+
 def test_a_shared_policy_starts_every_agents_own(tiny):
     _, source = train(tiny())
     _, run = train(starting_from(source, tiny(training__policies="per_agent")))
@@ -148,7 +177,7 @@ def test_a_shared_policy_starts_every_agents_own(tiny):
 def test_a_centralised_critic_for_other_agents_starts_afresh_with_a_warning(caplog):
     _, source = train(stores(training__critic="centralized"))
     _, run = train(starting_from(source, stores({"stores": [0, 1, 2]}, training__critic="centralized")))
-    assert "but not value, which only training uses" in caplog.text
+    assert "starts afresh (value.torso" in caplog.text
     assert "(16, 9), here (16, 16)" in caplog.text
     outputs_of_critics = (
         each.weights["shared"]["value.output.weight"]
@@ -162,7 +191,7 @@ def test_a_centralised_critic_for_other_agents_starts_afresh_with_a_warning(capl
 def test_ppo_changes_trainers_without_its_critic(trainers, caplog):
     _, source = train(stores(training__trainer=trainers[0]))
     _, run = train(starting_from(source, stores(training__trainer=trainers[1])))
-    assert "the agents keep their policies" in caplog.text
+    assert "starts afresh (the source has no" in caplog.text
     assert metrics_of(run)["evaluations"][-1]["score"] == pytest.approx(best(source).score)
 
 

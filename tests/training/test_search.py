@@ -21,6 +21,7 @@ from camac_dra.training.studies import search
 from camac_dra.training.studies.search import Search, read_space, run_trial
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
+from tests.training.small_runs import metrics_of
 from tests.training.stores import stores
 
 SPACE = "model.learning_rate: {grid: [1e-3, 3e-3]}\ntraining.num_epochs: {randint: [1, 2]}\n"
@@ -270,6 +271,11 @@ def test_the_command_tunes_a_simulator_that_reads_a_relative_path(root: Path, tm
     assert done.returncode == 0, done.stderr
     with (tmp_path / "runs/search/results.csv").open() as file:
         assert [row["status"] for row in csv.DictReader(file)] == ["complete"] * 2
+    best = max(
+        (tmp_path / "runs/search/trials").iterdir(),
+        key=lambda run: metrics_of(run)["evaluations"][-1]["score"],
+    )
+    assert metrics_of(best)["status"] == "complete"  # although it ends with a regular validation
     assert "learning_rate: 0.01" in (tmp_path / "runs/search/best.yaml").read_text()
 
 

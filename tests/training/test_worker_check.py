@@ -98,6 +98,12 @@ def test_difference_in_the_test_episodes_counts_if_workers_play_them(tmp_path, m
         check_workers(depot(tmp_path, training__num_workers=2, **options), [worker])
 
 
+def test_failure_that_only_a_worker_has_is_a_difference(tmp_path, monkeypatch, worker) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    with pytest.raises(WorkerStartError, match=f"fails only there, with: .*KeyError.*{VARIABLE}"):
+        check_workers(depot(tmp_path, "Demanding"), [worker])
+
+
 def test_trainer_notices_a_change_to_an_imported_module(monkeypatch) -> None:
     monkeypatch.setattr(worker_check, "HASH_SEEDS", [1])
     monkeypatch.setattr(differing_simulators, "FEE", 1.0)

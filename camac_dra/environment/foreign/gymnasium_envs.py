@@ -141,7 +141,7 @@ class DictEnvironment(GymnasiumEnvironment):
     the agents that acted, and a single flag applies to all agents.
 
     While ``__all__`` is false, the episode goes on even if all agents are done. Only if the simulator then
-    fails or stays idle does the episode end with its last agent, and with a warning.
+    fails at once or stays idle does the episode end with its last agent, and with a warning.
     """
 
     _early_rewards: ByAgent  # paid before the episode's first action
@@ -195,18 +195,21 @@ class DictEnvironment(GymnasiumEnvironment):
             del total[-1][MERGED_STEPS]
         return total
 
-    def _await_agents(self, ended: Step) -> Step:
-        """Step until an agent returns or ``__all__`` is set. Failing that, return the ``ended`` episode."""
-        ended, total = copy_data(ended), ended  # the simulator may reuse its arrays
+    def _await_agents(self, total: Step) -> Step:
+        """Step until an agent returns or ``__all__`` is set. Failing that, return ``total`` as it was."""
+        ended = copy_data(total)
         kind = type(self.unwrapped)
         try:
-            for _ in range(SHORT_WAIT if kind in _never_ending else MAX_IDLE_STEPS):
-                if self._add_step(total, self.env.step({})):
-                    return total
-            _never_ending.add(kind)
-            outcome = "brought no agent back"
+            result = self.env.step({})
         except Exception as error:  # noqa: BLE001 (a simulator that has finished may raise anything)
             outcome = f"raised {type(error).__name__} ({error})"
+        else:
+            for _ in range(SHORT_WAIT if kind in _never_ending else MAX_IDLE_STEPS):
+                if self._add_step(total, result):
+                    return total
+                result = self.env.step({})
+            _never_ending.add(kind)
+            outcome = "brought no agent back"
         warn_once(
             f"environment.factory: all agents of {kind.__name__} are done while {ALL_AGENTS!r} is false, but "
             f"further steps {outcome}. Such episodes end with their last agent. {_HOW_TO_END}"

@@ -188,7 +188,7 @@ class Learner(ABC, Generic[PolicyT]):
         self._observation_moments = {
             name: RobustMoments.from_running_moments(policy.observation_scaler.moments())
             for name, policy in self.policies.items()
-            if policy.observation_scaler is not None and not config.training.keeps_scaling
+            if policy.observation_scaler is not None
         }
         self._return_moments = self._scaler_moments()
         self.set_schedules(0)
@@ -393,7 +393,8 @@ class Learner(ABC, Generic[PolicyT]):
             scaler = self.policies[name].observation_scaler
             assert scaler is not None
             with name_policy_in_errors(name):
-                scaler.set_moments(moments.without_outliers())
+                update = scaler.refit_clipped if self.config.training.keeps_scaling else scaler.set_moments
+                update(moments.without_outliers())
             self._observation_moments[name] = moments
 
     def _add_observations(

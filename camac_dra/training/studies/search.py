@@ -38,6 +38,7 @@ from camac_dra.training.persistence.run_directory import (
     lock_directory,
 )
 from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
+from camac_dra.training.training_loop import Status
 from camac_dra.utils.cluster.ray_session import in_short, resources_of
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
@@ -244,7 +245,7 @@ class Search:
         scores = [comparable_score(task.rescored(evaluation)) for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
-        if status == "training":  # Tune ends a trial at its last report, before the final status is written
+        if status == "training":  # Tune ends a trial in a report, before a final status is written
             stopped = "interrupted" if key is None else "stopped by ASHA"
             status = "complete" if steps >= total_env_steps(self._config) else stopped
         return Trial(path.name, max(scores, default=None), steps, status, settings)
@@ -256,8 +257,11 @@ def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
     name = tune.get_context().get_trial_id()
     overrides = {**settings, "training.name": name, "training.output_dir": folder}
     with open_trial(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
-        experiment.loop.on_evaluation = report
-        experiment.train()
+        total = total_env_steps(experiment.config)
+        # Tune ends a trial at the report that reaches the total, so that one waits until the run is complete.
+        experiment.loop.on_evaluation = lambda row: report(row) if row[TIME] < total else None
+        if experiment.train() is Status.COMPLETE:
+            report(experiment.loop.history.evaluations[-1])
 
 
 def report(evaluation: Mapping[str, Any]) -> None:

@@ -7,15 +7,17 @@ import shutil
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings
+from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.data_files import data_files
-from camac_dra.utils.errors import format_some_names
+from camac_dra.utils.errors import CamacError, format_some_names
 from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import job_environment
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.layout import Layout
@@ -23,7 +25,7 @@ from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
 from camac_dra.utils.upload.selection import Selection, select_files, size_text
 from camac_dra.utils.upload.texts import possible_paths
-from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code
+from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code, top_level_module
 
 _SECTIONS = {"environment", "model", "coordination"}  # whose paths a worker may read
 # Ray reuses a directory with equal contents, in which an earlier run has left its outputs.
@@ -56,6 +58,8 @@ def packed(
         OutputError: the copies cannot be written.
     """
     created_ns = time.time_ns()
+    for config in configs:
+        _import_named_code(config)
     code = find_user_code([*names, *iter_strings([find_code_settings(config) for config in configs])])
     layout = Layout.of(code)
     data = find_paths([*files, *(file for config in configs for file in data_files(config))])
@@ -78,6 +82,14 @@ def packed(
             manifest.write(folder / PACKAGE)
             (folder / "work" / _STAMP).write_text(str(created_ns))
         yield Packed(_runtime_env(folder, layout, manifest), _summary(layout, selection, manifest))
+
+
+def _import_named_code(config: Config) -> None:
+    """Import the trusted code that ``config`` names: only imported modules leave an ignored folder."""
+    for setting in CODE_SETTINGS:
+        for path in filter(top_level_module, iter_strings(config.value_at(setting))):
+            with suppress(CamacError):  # it is reported where the code is needed
+                import_callable(path, setting)
 
 
 def _originals(layout: Layout, selection: Selection) -> list[Original]:

@@ -274,6 +274,7 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result: dict[str, Any] = plain_settings(data)
+    _warn_of_dropped_options(_raw_value(result, "environment", "factory_options"), overrides)
     for path, value in overrides.items():
         _set_path(result, path, value)
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
@@ -282,6 +283,18 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
             if isinstance(result.get(section), dict):
                 result[section].pop(key, None)
     return result
+
+
+def _warn_of_dropped_options(options: Any, overrides: Mapping[str, Any]) -> None:
+    """Warn if an override drops some of a simulator's ``options``, which then play with their defaults."""
+    path = "environment.factory_options"
+    if not isinstance(options, Mapping) or not isinstance(new := overrides.get(path), Mapping):
+        return
+    if new and (dropped := [str(name) for name in options if name not in new]):
+        warn_once(
+            f"--{path}: replaces all options, and so drops {', '.join(dropped)}. To keep them, use "
+            f"--{path}.NAME VALUE"
+        )
 
 
 def _set_path(data: dict[str, Any], path: str, value: Any) -> None:

@@ -337,7 +337,7 @@ class TrainingConfig(Section):
 
     @property
     def keeps_scaling(self) -> bool:
-        """Whether the observation scaling is fixed, because the initial agents' weights depend on it."""
+        """Whether only clipped features are scaled anew, because the initial weights depend on the rest."""
         return self.initial_checkpoint is not None
 
     def contradictions(self) -> Iterator[tuple[str, str]]:

@@ -30,7 +30,7 @@ class _Pattern:
     parts: tuple[str, ...]  # for `fnmatchcase`, or `_ANY_FOLDERS`
     is_negated: bool
     is_for_folders: bool
-    is_rays: bool  # whether it stands in a .rayignore
+    is_from_rayignore: bool
 
     @classmethod
     def parse(cls, line: str, folder: Path, file: str) -> _Pattern:
@@ -88,7 +88,7 @@ class IgnoreRules:
     def includes_by_name(self, path: Path) -> bool:
         """Return whether a ``.rayignore`` takes ``path`` back in by its exact name."""
         return any(
-            pattern.is_rays and pattern.is_negated and pattern.matches(path, path.is_dir())
+            pattern.is_from_rayignore and pattern.is_negated and pattern.matches(path, path.is_dir())
             for pattern in self.patterns
             if pattern.parts[-1] == path.name
         )

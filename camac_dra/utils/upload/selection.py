@@ -26,6 +26,15 @@ CREDENTIAL_NAMES = (
     *("id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "ray_bootstrap_*", "*.env", "_netrc", "kubeconfig"),
     *("credentials", "*credentials*.json", "credentials.y*ml", "client_secret*.json", "token.json"),
     *("secrets.json", "secrets.y*ml", "secrets.toml", "service*account*.json", "auth_token"),
+    *(
+        "credentials.csv",
+        "*accesskeys.csv",
+        "api_key*.txt",
+        "token.txt",
+        "secret.txt",
+        "secrets.txt",
+        "key.json",
+    ),
 )
 CREDENTIAL_FOLDERS = ("secrets", "credentials")
 RUNS = "runs"  # in the current folder
@@ -118,9 +127,8 @@ def standard_omission(path: Path) -> Omission | None:
     """Return why ``path`` stays behind by default in any project, or None if it may be uploaded."""
     if any(map(path.match, UNNEEDED_NAMES)) or path == OWN_PACKAGE:
         return Omission.UNNEEDED
-    is_credential = any(
-        fnmatchcase(path.name.lower(), name) for name in CREDENTIAL_NAMES
-    ) and not os.path.isdir(path)
+    has_credential_name = any(fnmatchcase(path.name.lower(), name) for name in CREDENTIAL_NAMES)
+    is_credential = has_credential_name and not os.path.isdir(path)
     if is_credential or path.name.startswith(".") or path.parent.name in CREDENTIAL_FOLDERS:
         return Omission.PRIVATE
     is_generated = os.path.isdir(path) and (

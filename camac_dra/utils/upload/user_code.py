@@ -26,7 +26,7 @@ class UserCode:
 
     Attributes:
         import_roots: the folders from which it is imported, in the order of the import path.
-        paths: the files of its loaded modules, and all Python files of a named package that is not loaded.
+        paths: the files of its modules, as far as they are loaded or named.
         installed: the top-level modules that every node needs itself, such as a simulator from a wheel.
     """
 
@@ -56,12 +56,9 @@ def find_user_code(names: Iterable[str]) -> UserCode:
             installed.add(path.relative_to(root).parts[0].partition(".")[0])
     order = [Path(entry).resolve() for entry in sys.path]
     roots = {root for root, _ in named + loaded}
-    unloaded = [path for _, path in named if path.name not in sys.modules]
     return UserCode(
         sorted(roots, key=lambda root: (order.index(root) if root in order else len(order), root)),
-        {path for _, path in named + loaded if path.is_file()}.union(
-            *(path.rglob("*.py") for path in unloaded)
-        ),
+        {path for _, path in named + loaded if path.is_file()},
         installed,
     )
 

@@ -7,10 +7,13 @@ import random
 import subprocess
 import sys
 import types
+from pathlib import Path
 
 import pytest
 import yaml
 
+from camac_dra.utils.cluster.packing import packed
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 from camac_dra.utils.upload import selection
 
@@ -120,8 +123,16 @@ def test_only_modules_leave_an_ignored_package(project, is_loaded):
     project.write({"yard/wages.csv": "", "yard/more/wages.csv": ""})
     if is_loaded:
         importlib.import_module("yard.a")
-    unknown = set() if is_loaded else {"yard/b.py"}
-    assert project.upload(factory="yard.a.Yard") == {"depot.py", "yard/__init__.py", "yard/a.py", *unknown}
+    assert project.upload(factory="yard.a.Yard") == {"depot.py", "yard/__init__.py", "yard/a.py"}
+
+
+def test_named_baseline_and_its_imports_leave_an_ignored_package(project):
+    project.write({".gitignore": "yard/", "yard/a.py": "", "yard/rules.py": "import yard.b", "yard/b.py": ""})
+    project.write({"yard/__init__.py": "", "yard/keys.py": ""})
+    config = build_config().with_value("environment.factory", "yard.a.Yard")
+    with packed([config.with_value("environment.baselines", ["yard.rules.greedy"])]) as upload:
+        sent = {file.name for file in Path(upload.runtime_env["working_dir"], "yard").iterdir()}
+    assert sent == {"__init__.py", "a.py", "rules.py", "b.py"}
 
 
 def test_only_modules_leave_an_ignored_neighbour(project, monkeypatch):

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
+
+import numpy as np
+from gymnasium.vector.utils import batch_space
 
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.training.evaluation.curve_budget import THIRD_PARTY_BUDGET, CurveBudget
@@ -151,6 +154,21 @@ class Task(ABC):
     def prepared_checks(self) -> AbstractContextManager[None]:
         """Return a block for training, after running the checks that cannot run beside its environments."""
         return nullcontext()
+
+    def make_check_env(self, number: int) -> VectorMultiAgentEnvironment:
+        """Return one environment that may run beside those of training, and beside another ``number``'s."""
+        return self.make_env(1, 0)
+
+    def random_actions(self, env: Any) -> Iterator[np.ndarray]:
+        """Yield actions (1, N, ...) for `make_check_env`, the same in all processes whose spaces agree."""
+        space = batch_space(env.single_action_space, len(env.agent_ids))
+        space.seed(0)
+        while True:
+            yield space.sample()[None]
+
+    def takes_indices(self) -> bool:
+        """Return whether instances get an index, which may stand for a port that only one can hold."""
+        return False
 
     def check_summed_rewards(self, setting: str) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if agents cannot learn from summed rewards, as ``setting`` demands."""

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
+from dataclasses import replace
 from functools import cached_property, partial
+from itertools import repeat
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
+from camac_dra.environment.foreign.placements import CHECKS
 from camac_dra.environment.score_metric import METRIC_SCORE, team_score, with_metric_score
 from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.held_out import UNAUDITED, DataAudit, training_config
@@ -21,7 +25,8 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
 
 if TYPE_CHECKING:
-    from camac_dra.environment.foreign import ThirdPartyEnvironment
+    import numpy as np
+
     from camac_dra.environment.foreign.neighbours import Neighbours
     from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
@@ -38,7 +43,6 @@ class ThirdPartyTask(Task):
 
     def make_env(self, num_envs: int, seed: int) -> TrainingView:
         """Return the factory's environment, with the observations and rewards that the learner needs."""
-        from camac_dra.environment.foreign import ForeignFactory
         from camac_dra.environment.foreign.pictures import Picture
         from camac_dra.environment.foreign.training_view import TrainingView
         from camac_dra.training.algorithms.learner import learner_class_for
@@ -82,12 +86,26 @@ class ThirdPartyTask(Task):
 
     def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
         """Return a warning if ``episodes`` were cut off, unless the environment seems endless."""
-        from camac_dra.environment.foreign import ForeignFactory
         from camac_dra.training.evaluation.third_party.own_end import find_cut_off
 
         factory = ForeignFactory.of(self.config.environment)
         cut_off = find_cut_off(factory, len(cut_off_shares(episodes)), len(episodes))
         return cut_off.text(name) if cut_off is not None and cut_off.has_own_end else None
+
+    def make_check_env(self, number: int) -> ThirdPartyEnvironment:
+        """Return an instance with an index that training and evaluation leave free."""
+        factory = replace(ForeignFactory.of(self.config.environment), metrics={})
+        return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
+
+    def random_actions(self, env: Any) -> Iterator[np.ndarray]:
+        """Yield random actions that respect the masks."""
+        from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+
+        return map(RandomPolicy().actions_in, repeat(env))
+
+    def takes_indices(self) -> bool:
+        """Return whether the factory takes an ``EnvContext``."""
+        return ForeignFactory.of(self.config.environment).takes_indices
 
     def prepared_checks(self) -> AbstractContextManager[None]:
         """Look for repeats now, if that takes instances with the indices of training's."""
@@ -232,7 +250,6 @@ class ThirdPartyTask(Task):
         self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
     ) -> Planned[dict[str, float]]:
         """Plan the mean metrics of a policy, with a ``score`` unless that is its return."""
-        from camac_dra.environment.foreign import ForeignFactory
         from camac_dra.training.evaluation.third_party.rows import PolicyRow
 
         factory = ForeignFactory.of(self.config.environment)
