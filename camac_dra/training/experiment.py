@@ -41,7 +41,7 @@ from camac_dra.training.evaluation.third_party.competition import comparable_sco
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import seed_global_generators
-from camac_dra.training.improvement import late_share
+from camac_dra.training.improvement import is_still_improving
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
@@ -323,18 +323,13 @@ class Experiment:
         loop = self.loop
         if loop.halfway is None or loop.status not in (Status.COMPLETE, Status.OUT_OF_TIME):
             return None
+        final, validation = self.algorithm.joint_policy(), loop.history.evaluations[-1]
         with spread_over(self.algorithm, self.config):
-            share = late_share(
-                self.config, loop.halfway, self.algorithm.joint_policy(), loop.history.evaluations[-1]
-            )
-        if share is None:
-            return None
+            if not is_still_improving(self.config, loop.halfway, final, validation):
+                return None
         limit = _LIMITS[loop.status]
         command = with_setting(loop.resume_command, limit, 2 * self.config.value_at(limit))
-        return (
-            f"The agents were still improving: {100 * share:.0f} % of their gain in validation came in the "
-            f"second half. To train twice as long:\n  {command}"
-        )
+        return f"The agents were still improving when training ended. To train twice as long:\n  {command}"
 
     def is_evaluated(self) -> bool:
         """Return whether `evaluate_against_baselines` has run since training last wrote its metrics."""

@@ -226,7 +226,10 @@ def _check_same_spaces(source: PolicyMapping, team: PolicyMapping) -> None:
 
 def _other_environment(source: PolicyMapping, team: PolicyMapping, *details: str) -> CheckpointError:
     differences = [text for name, text in source.differences(team).items() if name != "agents"]
-    return CheckpointError(f"belongs to another environment: {'; '.join([*differences, *details])}")
+    message = f"belongs to another environment: {'; '.join([*differences, *details])}"
+    if source.num_ids != team.num_ids and not differences:
+        message += ". To change the team with this network, set training.agent_ids to false in both runs"
+    return CheckpointError(message)
 
 
 def _source_policy(policy: str, source: PolicyMapping) -> str:

@@ -173,6 +173,7 @@ def _play(config: Config, *, is_disturbed: bool = False) -> Episode:
                 "rewards": result.rewards[0],
                 "observations": result.observations[0],
                 "agents' presence": result.present[0],
+                "score_metric": task.reported_score(env),
             }
             episode |= {f"{name} in step {step}": array.copy() for name, array in arrays.items()}
             if result.done[0] or sum(array.nbytes for array in episode.values()) > MAX_BYTES:

@@ -275,6 +275,7 @@ def test_simulator_that_never_sets_all_ends_with_its_last_agent_after_a_bounded_
     for wait in (50, 5):
         simulator, (result,) = play(("", {"a": 1}, ALL_DONE, {}))
         assert (len(simulator.acted), result.rewards.tolist()) == (2 + wait, [[1, 0, 0]])
+    assert "waiting up to" in caplog.records[0].message
     assert "while '__all__' is false, but further steps brought no agent back" in caplog.text
 
 

@@ -92,3 +92,12 @@ class Demanding(Depot):
 
     def __init__(self):
         self.fee = float(os.environ[VARIABLE])
+
+
+class Reporting(Depot):
+    """Only its infos show the fee, beside a timing."""
+
+    def step(self, actions):
+        observations, rewards, *ends, _ = super().step(actions)
+        infos = {"__common__": {"fee": self.fee, "seconds": random.SystemRandom().random()}}
+        return observations, dict.fromkeys(rewards, 0.0), *ends, infos

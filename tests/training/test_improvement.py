@@ -53,18 +53,18 @@ def test_a_run_out_of_time_is_told_to_raise_its_time_limit(monkeypatch):
 
 
 @pytest.mark.parametrize(
-    ("most_likely", "sampled", "share"),
+    ("most_likely", "sampled", "expected"),
     [
-        ((5, 6), (0, 6, 8), 0.25),
-        ((6, 5), (0, 6, 8), 0.25),  # the most likely actions improve in jumps
-        ((9, 9), (0, 6, 8), None),  # sampling only grows more certain
-        ((9, 9.1), (0, 6, 8), None),
-        ((5, 9), (0, 7.5, 8), None),
-        ((5, 6), (7, 6, 8), None),  # a rise after a fall
-        ((5, 6), (8, 8, 8), None),
+        ((7, 9), (0, 6, 8), True),
+        ((9, 7), (0, 6, 7), True),  # the most likely actions improve in jumps
+        ((9, 9), (0, 6, 8), False),  # sampling only grows more certain
+        ((9, 9.5), (0, 1, 2), False),
+        ((5, 9), (0, 7.8, 8), False),
+        ((5, 9), (7, 6, 8), False),  # a rise after a fall
+        ((5, 9), (8, 8, 8), False),
     ],
 )
-def test_the_late_share_of_the_gain_decides(monkeypatch, most_likely, sampled, share):
+def test_the_size_and_the_direction_of_the_late_change_decide(monkeypatch, most_likely, sampled, expected):
     with Experiment.start(stores()) as experiment:
         untrained, halfway, final = (experiment.algorithm.joint_policy() for _ in range(3))
     scores = {
@@ -76,7 +76,7 @@ def test_the_late_share_of_the_gain_decides(monkeypatch, most_likely, sampled, s
         improvement, "held_out_measures", lambda _, each: {"score": scores[each.action_mode][each]}
     )
     validation = {"action_mode": "most_likely", "score": most_likely[1]}
-    assert improvement.late_share(stores(), halfway, final, validation) == share
+    assert improvement.is_still_improving(stores(), halfway, final, validation) == expected
 
 
 @pytest.mark.parametrize("earlier", ["", " --training.num_episodes 8", " --training.num_episodes=8"])

@@ -214,6 +214,13 @@ def test_agents_that_do_not_fit_are_refused_with_both_shapes(options, settings, 
     assert not Path("runs").exists()
 
 
+def test_a_network_whose_ids_cannot_be_changed_names_the_remedy():
+    settings = {"model.type": "communication"}
+    _, source = train(stores(**settings))
+    with pytest.raises(CheckpointError, match=r"\), here \(.* training.agent_ids to false in both runs"):
+        Experiment.start(starting_from(source, stores({"stores": [0, 1, 2]}, **settings)))
+
+
 def test_a_new_agent_needs_a_policy():
     _, source = train(stores(training__policies="per_agent"))
     with pytest.raises(CheckpointError, match="has no policy 'store_2', only"):

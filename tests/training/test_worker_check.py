@@ -104,6 +104,17 @@ def test_failure_that_only_a_worker_has_is_a_difference(tmp_path, monkeypatch, w
         check_workers(depot(tmp_path, "Demanding"), [worker])
 
 
+def test_difference_in_the_deciding_metric_counts(tmp_path, monkeypatch, worker) -> None:
+    monkeypatch.setenv(VARIABLE, "1")
+    settings = {
+        "environment__metrics": {"fee": "last", "seconds": "sum"},
+        "environment__score_metric": "fee",
+        "environment__score_mode": "min",
+    }
+    with pytest.raises(WorkerStartError, match="score_metric in step 1 is 3 there, but 1"):
+        check_workers(depot(tmp_path, "Reporting", **settings), [worker])
+
+
 def test_trainer_notices_a_change_to_an_imported_module(monkeypatch) -> None:
     monkeypatch.setattr(worker_check, "HASH_SEEDS", [1])
     monkeypatch.setattr(differing_simulators, "FEE", 1.0)

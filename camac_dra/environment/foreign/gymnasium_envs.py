@@ -20,6 +20,7 @@ from camac_dra.utils.errors import ConfigurationError
 ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
 MAX_IDLE_STEPS = 100_000  # in a row, in which no agent acts
 SHORT_WAIT = 1_000  # idle steps after the last agent, once a longer wait has been in vain
+_LONG_WAIT = f"all agents have been done for {SHORT_WAIT:,} steps; waiting up to {MAX_IDLE_STEPS:,} for one"
 _HOW_TO_END = f"To end the episode, set {ALL_AGENTS!r} in the terminations or truncations"
 
 ByAgent = dict[Hashable, Any]
@@ -204,9 +205,11 @@ class DictEnvironment(GymnasiumEnvironment):
         except Exception as error:  # noqa: BLE001 (a simulator that has finished may raise anything)
             outcome = f"raised {type(error).__name__} ({error})"
         else:
-            for _ in range(SHORT_WAIT if kind in _never_ending else MAX_IDLE_STEPS):
+            for steps in range(SHORT_WAIT if kind in _never_ending else MAX_IDLE_STEPS):
                 if self._add_step(total, result):
                     return total
+                if steps == SHORT_WAIT:
+                    warn_once(f"environment.factory: {_LONG_WAIT}. {_HOW_TO_END}")
                 result = self.env.step({})
             _never_ending.add(kind)
             outcome = "brought no agent back"

@@ -48,6 +48,10 @@ class InfoMetrics:
         self._counts = np.zeros(self._totals.shape, int)
         self._seen: set[Hashable] = set()  # all keys so far, for the error that lists them
 
+    def running_sums(self) -> np.ndarray:
+        """Return the values (B, K, N + 1) so far, by agent and in common; 0 in place of invalid ones."""
+        return np.nan_to_num(self._totals, posinf=0.0, neginf=0.0)
+
     def begin(self, envs: int | slice) -> None:
         """Start new episodes."""
         self._totals[envs] = 0.0

@@ -30,6 +30,7 @@ from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import comparable_score
+from camac_dra.training.initial_agents import load_initial_agents
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     METRICS,
@@ -387,7 +388,7 @@ def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: s
         try:
             combined = build_config(config, settings)
             if problem not in checked:  # third-party environments may be slow to create
-                check_training_setup(combined)
+                load_initial_agents(combined, check_training_setup(combined))
         except CamacError as error:
             drawn = ", ".join(f"{name} {shown(value)}" for name, value in settings.items())
             raise ConfigurationError(

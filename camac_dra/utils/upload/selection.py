@@ -22,19 +22,23 @@ BLOCK_BYTES = 4096  # the least that a file counts, which also limits their numb
 UNNEEDED_NAMES = (".git", ".gitignore", ".rayignore", ".*_cache", "__pycache__", "*.pyc")
 # Besides hidden files. Ray's launcher leaves its private key and configuration in the home folder.
 CREDENTIAL_NAMES = (
-    *("*.pem", "*.key", "*.p8", "*.p12", "*.pfx", "*.ppk", "*.jks", "*.keystore", "*.keytab", "*.kdbx"),
-    *("id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "ray_bootstrap_*", "*.env", "_netrc", "kubeconfig"),
-    *("credentials", "*credentials*.json", "credentials.y*ml", "client_secret*.json", "token.json"),
-    *("secrets.json", "secrets.y*ml", "secrets.toml", "service*account*.json", "auth_token"),
     *(
-        "credentials.csv",
-        "*accesskeys.csv",
-        "api_key*.txt",
-        "token.txt",
-        "secret.txt",
-        "secrets.txt",
-        "key.json",
+        "*.pem",
+        "*.key",
+        "*.key.*",
+        "*.p8",
+        "*.p12",
+        "*.pfx",
+        "*.ppk",
+        "*.jks",
+        "*.keystore",
+        "*.keytab",
+        "*.kdbx",
     ),
+    *("id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*_key", "*private_key*", "api_key*", "key.json"),
+    *("*credentials*", "secret.*", "secrets.*", "client_secret*", "token.*", "auth_token", "*.env", "_netrc"),
+    *("service*account*.json", "*accesskeys.csv", "rootkey.csv", "kaggle.json", "kubeconfig*", "*.tfstate*"),
+    "ray_bootstrap_*",
 )
 CREDENTIAL_FOLDERS = ("secrets", "credentials")
 RUNS = "runs"  # in the current folder
@@ -123,13 +127,20 @@ def select_files(roots: Collection[Path], code: Set[Path], wanted: Set[Path], da
     return selection
 
 
+def _is_credential(path: Path) -> bool:
+    has_usual_name = any(fnmatchcase(path.name.lower(), name) for name in CREDENTIAL_NAMES)
+    return (has_usual_name and not os.path.isdir(path)) or path.parent.name.lower() in CREDENTIAL_FOLDERS
+
+
 def standard_omission(path: Path) -> Omission | None:
     """Return why ``path`` stays behind by default in any project, or None if it may be uploaded."""
     if any(map(path.match, UNNEEDED_NAMES)) or path == OWN_PACKAGE:
         return Omission.UNNEEDED
-    has_credential_name = any(fnmatchcase(path.name.lower(), name) for name in CREDENTIAL_NAMES)
-    is_credential = has_credential_name and not os.path.isdir(path)
-    if is_credential or path.name.startswith(".") or path.parent.name in CREDENTIAL_FOLDERS:
+    if (
+        path.name.startswith(".")
+        or _is_credential(path)
+        or (path.is_symlink() and _is_credential(path.resolve()))
+    ):
         return Omission.PRIVATE
     is_generated = os.path.isdir(path) and (
         path == Path.cwd() / RUNS

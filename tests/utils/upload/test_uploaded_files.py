@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from ray._private.runtime_env import packaging as ray_packaging
 
 from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.config_loader import build_config
@@ -180,6 +181,13 @@ def test_credential_travels_only_if_it_is_named(project, name):
     assert is_sent()
 
 
+def test_credentials_in_other_spellings_and_behind_links_stay_behind(project):
+    names = ["aws_credentials", "rootkey.csv", "deploy_key", "token.pickle", "Secrets/db.txt", "../id_rsa"]
+    project.write(dict.fromkeys([*names, "secretary.csv", "keys.csv"], "invented"))
+    (project.folder / "login").symlink_to("../id_rsa")
+    assert project.upload() == {"depot.py", "secretary.csv", "keys.csv"}
+
+
 def test_ray_job_excludes_the_same_credentials(root):
     excludes = yaml.safe_load((root / "cluster" / "job.yaml").read_text())["excludes"]
     assert set(excludes) >= {
@@ -274,3 +282,10 @@ def test_ray_job_keeps_its_working_directory_modules_and_import_path(project, mo
     assert project.runtime_env["py_modules"][0] == "gcs://b.zip"
     assert project.runtime_env["py_modules"][1].endswith("camac_dra")
     assert project.runtime_env["env_vars"] == {"PYTHONPATH": f"src{os.pathsep}/opt"}
+
+
+def test_ray_job_keeps_modules_that_are_named_like_credentials(root):
+    excludes = yaml.safe_load((root / "cluster" / "job.yaml").read_text())["excludes"]
+    is_excluded = ray_packaging._get_excludes(root, excludes)
+    assert not any(map(is_excluded, (root / "camac_dra").rglob("*.py")))
+    assert all(is_excluded(root / name) for name in ("aws_credentials", ".venv/token.py", "secrets/db.py"))

@@ -166,6 +166,10 @@ class Task(ABC):
         while True:
             yield space.sample()[None]
 
+    def reported_score(self, env: Any) -> np.ndarray:
+        """Return a deciding metric that `make_check_env` reports beside its rewards; empty if it has none."""
+        return np.zeros(0)
+
     def takes_indices(self) -> bool:
         """Return whether instances get an index, which may stand for a port that only one can hold."""
         return False

@@ -94,7 +94,11 @@ class ThirdPartyTask(Task):
 
     def make_check_env(self, number: int) -> ThirdPartyEnvironment:
         """Return an instance with an index that training and evaluation leave free."""
-        factory = replace(ForeignFactory.of(self.config.environment), metrics={})
+        problem = self.config.environment
+        deciding = (
+            {} if problem.score_metric is None else {problem.score_metric: "total"}
+        )  # others may be timings
+        factory = replace(ForeignFactory.of(problem), metrics=deciding)
         return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
 
     def random_actions(self, env: Any) -> Iterator[np.ndarray]:
@@ -102,6 +106,10 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 
         return map(RandomPolicy().actions_in, repeat(env))
+
+    def reported_score(self, env: Any) -> np.ndarray:
+        """Return the sums of ``environment.score_metric`` so far."""
+        return env.info_metrics.running_sums().ravel()
 
     def takes_indices(self) -> bool:
         """Return whether the factory takes an ``EnvContext``."""
