@@ -23,7 +23,7 @@ def is_still_improving(
 ) -> bool:
     """Return whether the score changed much after ``halfway``, and for the better.
 
-    The ``final`` agents' ``validation``, in its action mode, gives the size of the change. Sampled actions give
+    The action mode of the ``final`` agents' ``validation`` gives the size of the change. Sampled actions give
     its direction where possible, because the most likely ones improve in jumps. The test plays the validation
     episodes up to four times.
     """
