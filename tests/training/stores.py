@@ -30,6 +30,13 @@ class Stores(ParallelEnv):
         self.agents, self.rng, self.day = list(self.possible_agents), np.random.default_rng(seed), 0
         return self._observe(), {}
 
+    @property
+    def state_space(self):
+        return spaces.Box(0, DAYS, (1,))
+
+    def state(self):
+        return np.float32([self.day])
+
     def _observe(self):
         shape = self._observations.shape
         self.demand = {name: self.rng.uniform(0, self.load, shape).astype("f") for name in self.agents}

@@ -10,7 +10,7 @@ import torch
 
 from camac_dra.environment import Environment
 from camac_dra.models import PolicyNetwork, load_policy
-from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
+from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint, write_checkpoint
 from camac_dra.training import Trainer
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
@@ -95,6 +95,31 @@ def test_without_learning_a_continued_run_scores_as_its_source(tiny, settings, c
     assert len({str(learner.get("log_temperatures")) for learner in learners}) == 1
 
 
+def test_the_slack_networks_price_scale_is_kept(tiny):
+    _, source = train(tiny(**OWN["slack"]))
+    checkpoint = best(source)
+    checkpoint.weights["shared"]["torso.price_scale"].fill_(7.0)
+    write_checkpoint("edited", checkpoint)
+    with Experiment.start(starting_from("edited", tiny(**OWN["slack"]))) as experiment:
+        experiment.train()
+        assert experiment.algorithm.joint_policy().actors[0].torso.price_scale == 7.0
+
+
+def test_the_statistics_of_returns_and_states_go_on():
+    config = stores(model__type="qmix")
+    _, source = train(config)
+    _, run = train(starting_from(source, config))
+    before, after = (
+        each.state["algorithm"]["learner"] for each in (best(source), read_checkpoint(start_of(run)))
+    )
+    assert before["state_moments"]["mean"].all()
+    torch.testing.assert_close(
+        after["state_moments"]["mean"], before["state_moments"]["mean"], rtol=1e-5, atol=0
+    )
+    means = (each["return_moments"]["shared"]["mean"] for each in (after, before))
+    torch.testing.assert_close(*means, rtol=1e-5, atol=0)
+
+
 def test_forecasters_continue_from_their_source(tmp_path):
     demand = np.random.default_rng(0).uniform(2, 8, (300, 3))
     config = forecast_problem(tmp_path, np.sin(np.arange(300)), demand, split=260)
@@ -149,6 +174,9 @@ def test_a_feature_beyond_the_old_scaling_is_scaled_anew_and_learned(trainer):
     before, after = (best(each).weights["shared"]["observation_scaler.mean"] for each in (source, run))
     assert after[0] == pytest.approx(1010, abs=2)
     assert torch.equal(after[1:], before[1:])
+    _, near = train(starting_from(source, stores({"base": 20.0}, training__trainer=trainer)))
+    latest = read_checkpoint(find_checkpoint(near, prefer_best=False))
+    assert torch.equal(latest.weights["shared"]["observation_scaler.mean"], before)
 
 
 def test_other_choices_of_the_same_width_are_refused():
