@@ -30,6 +30,7 @@ from camac_dra.training.evaluation.third_party.foreign import load_baselines
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.initial_agents import load_initial_agents
 from camac_dra.training.starting_weights import with_starting_weights
+from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.code_settings import find_code_settings, iter_strings, untrusted_code
 from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides, as_portable_dict, build_config
 from camac_dra.utils.errors import CamacError, CheckpointError
@@ -114,7 +115,12 @@ def command(line: str) -> Callable[[Path], object]:
 
 def start_from(run: Path) -> object:
     config = own_config(run).with_value("training.initial_checkpoint", str(run))
-    return load_initial_agents(config, config.environment)
+    return load_initial_agents(config, read_checkpoint(checkpoints_in(run / "checkpoints")[-1]).team)
+
+
+def pack(run: Path) -> object:
+    with packed([load_policy(run).config]) as upload:
+        return upload
 
 
 def repeat_benchmark(run: Path) -> object:
@@ -145,6 +151,7 @@ OTHERS = {
     "--storage": command(f"train --config test --quiet --storage . {FLAGS}"),
     "initial_checkpoint": start_from,
     "benchmark": repeat_benchmark,
+    "the policy's upload": pack,
     "load_policy": load_policy,
     "load_policy_for": lambda run: load_policy_for(run, own_config(run).environment),
     "BaseModel.load": lambda run: DQNAgent(4, 4).load(checkpoints_in(run / "checkpoints")[0] / WEIGHTS),
