@@ -157,15 +157,14 @@ class ObservationScaler(nn.Module):
     @torch.no_grad()
     def refit_clipped(self, moments: RunningMoments) -> None:
         """Like `set_moments`, but only for features that reach the clip within a standard deviation."""
+        if not moments.count:
+            return
         moments.check_finite("observations")
-        deviation = np.sqrt(moments.squares / max(moments.count, 1.0))
-        mean, deviation, std = torch.from_numpy(np.stack([moments.mean, deviation, moments.std])).to(
-            self.mean
-        )
+        mean = torch.from_numpy(moments.mean).to(self.mean)
+        deviation = torch.from_numpy(np.sqrt(moments.squares / moments.count)).to(mean)  # 0 if constant
         is_clipped = ((mean - self.mean).abs() + deviation) * self.scale > self.clip
-        if moments.count:
-            self.mean[is_clipped] = mean[is_clipped]
-            self.scale[is_clipped] = 1.0 / std[is_clipped]
+        self.mean[is_clipped] = mean[is_clipped]
+        self.scale[is_clipped] = torch.from_numpy(1.0 / moments.std).to(mean)[is_clipped]
 
 
 class EntityScaler(ObservationScaler):

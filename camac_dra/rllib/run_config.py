@@ -50,6 +50,11 @@ _TRAINING_SETTINGS = (
     "target_update_freq",
     "target_update_rate",
 )
+_SCALING_CALLBACKS: dict[str, list[type[RLlibCallback]]] = {
+    "all": [ObservationScaling],
+    "clipped": [ClippedScaling],
+    "none": [],
+}
 _SEED = "seed"  # key of ``model_config``
 _POLL_SECONDS = 0.02  # APPO's and IMPALA's wait for fragments; RLlib's 0 takes a whole core
 _SCHEDULE_SEGMENTS = 20  # segments per schedule; RLlib interpolates each linearly
@@ -97,12 +102,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         del network["type"]
     callbacks: list[type[RLlibCallback]] = [EpisodeMeasures, ExperienceChecks]
     callbacks += [ConflictResolution] * (run.environment.factory is None)
-    if training.normalize_observations and not training.keeps_scaling:
-        callbacks.append(ObservationScaling)
-    elif (
-        training.normalize_observations and training.algorithm != AUCTION_PPO
-    ):  # a shop's features are relative
-        callbacks.append(ClippedScaling)
+    if training.normalize_observations:
+        callbacks += _SCALING_CALLBACKS[training.rescaled_features]
     num_envs, steps = sampled(run)
     total_envs = num_envs * max(1, training.num_workers)
     if training.num_learners > total_envs:

@@ -210,9 +210,8 @@ class RLlibTraining:
         temperatures = initial.learner_state.get(LOG_TEMPERATURES, {})
         for (policy, source), actor in zip(initial.sources.items(), initial.policy.actors, strict=True):
             weights = state["weights"][policy]
-            weights |= initial.weights(policy, weights, Actor.INFERENCE_PREFIXES) | weights_with_scaling(
-                actor
-            )
+            weights.update(initial.weights(policy, weights, Actor.INFERENCE_PREFIXES))
+            weights.update(weights_with_scaling(actor))
             if source in temperatures:
                 state[LOG_TEMPERATURES][policy] = temperatures[source]
         self._attempt(lambda: self._send_state(state))

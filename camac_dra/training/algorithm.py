@@ -424,10 +424,10 @@ def build_algorithm(
     Raises:
         ConfigurationError: no worker started.
     """
-    if learner is not None:
-        return ArrayAlgorithm(config, factory, learner, central=True)
-    team = _probe_team(config, factory)
-    return ArrayAlgorithm(config, factory, _make_learner(config, team, load_initial_agents(config, team)))
+    central = learner is not None
+    learner = learner or learner_class_for(config)(config, _probe_team(config, factory))
+    _load_into(learner, load_initial_agents(config, learner.team))
+    return ArrayAlgorithm(config, factory, learner, central=central)
 
 
 def make_algorithm(
@@ -446,15 +446,16 @@ def make_algorithm(
         team = _probe_team(config, factory)
         initial = initial or load_initial_agents(config, team)
     if config.training.trainer == "own":
-        return ArrayAlgorithm(config, factory, _make_learner(config, team, initial))
+        learner = learner_class_for(config)(config, team)
+        _load_into(learner, initial)
+        return ArrayAlgorithm(config, factory, learner)
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 
     return RLlibTraining(config, team, initial)
 
 
-def _make_learner(config: Config, team: PolicyMapping, initial: InitialAgents | None) -> Learner:
-    learner = learner_class_for(config)(config, team)
+def _load_into(learner: Learner, initial: InitialAgents | None) -> None:
     if initial is not None:
         learner.start_from(
             {
@@ -462,7 +463,6 @@ def _make_learner(config: Config, team: PolicyMapping, initial: InitialAgents | 
                 for name, policy in learner.policies.items()
             }
         )
-    return learner
 
 
 def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:

@@ -79,10 +79,11 @@ class InitialAgents:
             actor.load_inference_weights(weights)
 
     def weights(self, policy: str, network: Mapping[str, torch.Tensor], acting: tuple[str, ...]) -> Weights:
-        """Return replacements for the weights of a policy's ``network``, whose actor's start with ``acting``.
+        """Return the source's weights for a policy whose new state dict is ``network``.
 
-        A critic or target network that is missing or has other shapes, such as a centralised critic for
-        another number of agents, is left out with a warning.
+        ``acting`` holds the name prefixes of the actor's weights, which are always replaced. A critic or
+        target network that is missing or has other shapes, such as a centralised critic for another number of
+        agents, is left out with a warning.
         """
         fresh = {name: value for name, value in network.items() if not name.startswith(acting)}
         weights = self._fitted(policy, fresh)
@@ -121,9 +122,8 @@ class InitialAgents:
             if name.endswith(("scaler.mean", "scaler.scale")) and len(value) == end:
                 weights[name] = torch.cat([value[:start], needed[name][start:]])
             elif value.ndim == 2 and value.shape[1] in input_sizes:
-                weights[name] = torch.cat(
-                    [value[:, :start], value[:, start:end] @ new_ids, value[:, end:]], 1
-                )
+                columns = [value[:, :start], value[:, start:end] @ new_ids, value[:, end:]]
+                weights[name] = torch.cat(columns, dim=1)
         return weights
 
 

@@ -289,6 +289,9 @@ def test_the_python_interfaces_do_not_ignore_the_setting(tiny):
     config = starting_from(source, tiny())
     learner = build_algorithm(config, vector_factory(config)).learner
     torch.testing.assert_close(learner.get_state()["weights"], best(source).weights)
+    given = type(learner)(config, learner.team)
+    build_algorithm(config, vector_factory(config), learner=given)
+    torch.testing.assert_close(given.get_state()["weights"], best(source).weights)
     env = Environment(config.environment)
     model = PolicyNetwork(env.observation_space.shape[0], env.action_space.n)
     with pytest.raises(ConfigurationError, match="initial_checkpoint: must be null with a Trainer"):

@@ -389,11 +389,12 @@ class Learner(ABC, Generic[PolicyT]):
                 name: self._add_observations(moments, name, fragments)
                 for name, moments in self._observation_moments.items()
             }
+        rescales_all = self.config.training.rescaled_features == "all"
         for name, moments in updated.items():
             scaler = self.policies[name].observation_scaler
             assert scaler is not None
             with name_policy_in_errors(name):
-                update = scaler.refit_clipped if self.config.training.keeps_scaling else scaler.set_moments
+                update = scaler.set_moments if rescales_all else scaler.refit_clipped
                 update(moments.without_outliers())
             self._observation_moments[name] = moments
 

@@ -70,7 +70,7 @@ class SlackMarket(Learner[Actor]):
         sequences = {
             name: concatenate(parts)["observed"] for name, parts in self.peers.route_rows(sampled).items()
         }
-        if self.env_steps == 0 and not self.config.training.keeps_scaling:
+        if self.env_steps == 0 and self.config.training.rescaled_features == "all":
             for name, observed in sequences.items():
                 tariff = self.peers.average(observed[..., SlackFeature.TARIFF].abs().mean(), len(observed))
                 self.policies[name].torso.price_scale.fill_(tariff if tariff > 0.0 else 1.0)

@@ -246,7 +246,7 @@ class Search:
         scores = [comparable_score(task.rescored(evaluation)) for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
-        if status == "training":  # Tune ends a trial in a report, before a final status is written
+        if status == "training":  # Tune ends a trial in a report; in older searches, even in the last one
             stopped = "interrupted" if key is None else "stopped by ASHA"
             status = "complete" if steps >= total_env_steps(self._config) else stopped
         return Trial(path.name, max(scores, default=None), steps, status, settings)

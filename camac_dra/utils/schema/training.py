@@ -336,9 +336,11 @@ class TrainingConfig(Section):
         return EVALUATION_INTERVAL if self.evaluation_interval == "auto" else self.evaluation_interval
 
     @property
-    def keeps_scaling(self) -> bool:
-        """Whether only clipped features are scaled anew, because the initial weights depend on the rest."""
-        return self.initial_checkpoint is not None
+    def rescaled_features(self) -> Literal["all", "clipped", "none"]:
+        """The features whose scaling follows this run. Initial weights depend on their own scaling."""
+        if self.initial_checkpoint is None:
+            return "all"
+        return "none" if (self.trainer, self.algorithm) == ("rllib", AUCTION_PPO) else "clipped"
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check the settings that depend on each other.
