@@ -26,7 +26,7 @@ from tests.cluster.jobs import (
     copy_trained_run,
     train_to_deploy,
 )
-from tests.cluster.nodes import FORKED_PYTHON, HEAD, PROJECT, eventually
+from tests.cluster.nodes import HEAD, PROJECT, eventually
 from tests.test_readme import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
@@ -244,7 +244,7 @@ def test_node_that_plays_another_problem_ends_the_run(cluster, trainer):
 
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
     # A node that an earlier test has killed and restarted counts twice, until Ray notices its death.
-    eventually(lambda: "GPUs: 1.0" in cluster.run(1, f"{FORKED_PYTHON} -c '{COUNT_GPUS}'")[1])
+    eventually(lambda: "GPUs: 1.0" in cluster.run(1, f"python -c '{COUNT_GPUS}'")[1])
     (cluster.home() / PROJECT / "no_cuda.py").write_text(NO_CUDA)
     options = f"--environment.reward_fn no_cuda.reward --num_gpus 1 {ON_CLUSTER}"
     with Training(cluster, f"--environment.num_agents 2 --num_workers 1 {options}") as training:
