@@ -197,6 +197,8 @@ def test_training_survives_a_network_partition_and_the_loss_of_a_node(cluster):
     assert training.output().endswith(f"Results:     n1:/root/{PROJECT}/runs/{training.name}\n")
     assert "Traceback" not in training.output()
     assert "weights differ" not in training.output()
+    # Until Ray notices the death of the former node 3, it offers that GPU to later tests.
+    eventually(lambda: "GPUs: 1.0" in cluster.run(1, f"python -c '{COUNT_GPUS}'")[1])
 
 
 @pytest.mark.parametrize(
@@ -243,8 +245,6 @@ def test_node_that_plays_another_problem_ends_the_run(cluster, trainer):
 
 
 def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
-    # A node that an earlier test has killed and restarted counts twice, until Ray notices its death.
-    eventually(lambda: "GPUs: 1.0" in cluster.run(1, f"python -c '{COUNT_GPUS}'")[1])
     (cluster.home() / PROJECT / "no_cuda.py").write_text(NO_CUDA)
     options = f"--environment.reward_fn no_cuda.reward --num_gpus 1 {ON_CLUSTER}"
     with Training(cluster, f"--environment.num_agents 2 --num_workers 1 {options}") as training:
