@@ -45,6 +45,7 @@ class Orders:
     shops: tuple[Shop, ...]  # in file order
     layout: str  # a sentence on the columns or the format
     notes: tuple[str, ...]  # sentences on assumptions, ignored columns and likely mistakes
+    warnings: tuple[str, ...] = ()  # the notes on guesses that may change the work or the verdict
 
 
 def read_orders(path: str, options: ReadOptions) -> Orders:

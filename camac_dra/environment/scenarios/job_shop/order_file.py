@@ -145,9 +145,17 @@ def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[
     notes = [f"Read {_describe_size(shops)} from {source}.", orders.layout, *orders.notes]
     if not plain and all(shop.due is None for shop in shops):
         notes.append("There are no due dates.")
-    elif 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
-        notes.append("Most orders would be late even in an empty shop. Check the units and time 0.")
-    return tuple(map(_printable, notes))
+    return tuple(map(_printable, [*notes, *_hopeless_warning(shops)]))
+
+
+def reading_warnings(orders: Orders) -> tuple[str, ...]:
+    """Return those of the `reading_notes` whose guess may change the work or the verdict."""
+    return tuple(map(_printable, [*orders.warnings, *_hopeless_warning(orders.shops)]))
+
+
+def _hopeless_warning(shops: Sequence[Shop]) -> Iterator[str]:
+    if 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
+        yield "Most orders would be late even in an empty shop. Check the units and time 0."
 
 
 def _printable(text: str) -> str:
