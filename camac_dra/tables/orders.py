@@ -10,7 +10,7 @@ import re
 import zlib
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 from pathlib import Path
 from typing import Any
@@ -146,7 +146,7 @@ def _check_options(options: ReadOptions) -> None:
         raise TraceError(f"--{name}: {rule}")
 
 
-def _build_orders(path: str, options: ReadOptions, reading: Reading, layout: str, notes: list[str]) -> Orders:
+def _build_orders(path: str, options: ReadOptions, reading: Reading, account: Orders) -> Orders:
     instances = reading.rows.groupby("instance", sort=False)
     if options.limited:
         shop_limits.check_instances(path, instances.ngroups)
@@ -159,7 +159,7 @@ def _build_orders(path: str, options: ReadOptions, reading: Reading, layout: str
         if options.limited:
             shop_limits.check_size(subject, shop, options.plain)
             shop_limits.check_best_known(subject, shop)
-    return Orders(shops, layout, tuple(notes))
+    return replace(account, shops=shops)
 
 
 def _open(path: str, options: ReadOptions) -> TextFile:
@@ -180,18 +180,18 @@ def _is_table(file: TextFile, options: ReadOptions) -> bool:
     return not missing or (is_likely and not is_comment)
 
 
-def _read_table(table: OrderTable, default_instance: str) -> tuple[Reading, str, list[str]]:
-    """Return the values of a table, then its layout and the notes."""
+def _read_table(table: OrderTable, default_instance: str) -> tuple[Reading, Orders]:
+    """Return the values of a table, and the account of its reading, which has no shops yet."""
     if table.options.limited:
         shop_limits.check_rows(table.path, len(table.cells))
         if "instance" not in table:  # the usual excess is found without converting any cells
             shop_limits.check_orders(f"{table.path}:", table.cells["order"].nunique(), table.options.plain)
     with np.errstate(over="ignore"):  # the finished shops are checked for that
         reading = read_rows(table, default_instance)
-    return reading, table.describe_columns(), table.notes
+    return reading, Orders((), table.describe_columns(), tuple(table.notes), tuple(table.warnings))
 
 
-def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading, str, list[str]]:
+def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading, Orders]:
     """Read a benchmark's text file, with the results of `_read_table`."""
     for name in options.given(("columns", "time_unit", *DATE_OPTIONS)):
         raise TraceError(f"--{name}: would have no effect, because {path} is not a table. Remove it")
@@ -211,7 +211,7 @@ def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading
         if options.plain:
             raise TraceError(f"{path}: this scenario has no alternative machines. Instead, {USE_ORDER_BOOK}")
         rows["step"] = rows["rank"].astype(str)
-    return Reading(rows), _TEXT_LAYOUT, notes
+    return Reading(rows), Orders((), _TEXT_LAYOUT, tuple(notes))
 
 
 def _stem(path: str) -> str:

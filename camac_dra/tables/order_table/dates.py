@@ -46,7 +46,7 @@ def clear_placeholders(table: OrderTable, role: str) -> None:
         rule = "must say when the machine is back (if it never is, remove it from the routes)"
         table.refuse(is_placeholder & cells.str.contains("9999"), role, rule)
     if is_placeholder.any():
-        table.warn(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
+        table.note(f"{table.example(role, is_placeholder)} is read as no {role} date.", is_placeholder)
         table.replace_cells(table.cells.assign(**{role: cells.mask(is_placeholder, "")}))
     if (table.cells[role] == "").all():
         table.ignore(role, "it has no dates")
@@ -110,15 +110,15 @@ def read_dates(
     start = np.nanmin(dates["release"]) if now is None else parsed["instant"][now]
     calendar = parse_calendar(options.hours, options.holidays)
     timeline = Timeline(float(start), float(unit), None if zone is None else str(zone), calendar)
-    table.warn(_describe_timeline(timeline, options))
+    table.note(_describe_timeline(timeline, options))
     if "due" in dates:
         is_day = _is_day(texts["due"])
         _note_due_dates(table, clock["due"], is_day)
         dates["due"] = np.where(is_day, parsed["day_end"].reindex(texts["due"]), dates["due"])
     if "release" in dates and (dates["release"] < start).any():
-        table.warn("Orders that were released before time 0 may start at once.")
+        table.note("Orders that were released before time 0 may start at once.")
     if "unavailable_until" in dates and _is_day(texts["unavailable_until"]).any():
-        table.warn("A machine that is unavailable until a day is back at the start of that day.")
+        table.note("A machine that is unavailable until a day is back at the start of that day.")
     return {role: timeline.times_at(column) for role, column in dates.items()}, timeline
 
 
@@ -130,7 +130,7 @@ def _with_instants(table: OrderTable, seconds: pd.Series) -> tuple[pd.DataFrame,
     if zone is None and len(stated):
         of_now = stated[stated.index == table.options.now]
         time_0 = "" if len(of_now) else ", time 0 included,"
-        table.warn(f"Dates without a time zone{time_0} are in that of {shown(stated.index[0])}.")
+        table.note(f"Dates without a time zone{time_0} are in that of {shown(stated.index[0])}.")
         of_cells = offset_zone(stated.iloc[0])
         zone = offset_zone(of_now.iloc[0]) if len(of_now) else of_cells
     clock = seconds.to_numpy()
@@ -167,11 +167,11 @@ def _is_day(texts: pd.Series) -> np.ndarray:
 
 def _note_due_dates(table: OrderTable, clock: np.ndarray, is_day: np.ndarray) -> None:
     first, last = (pd.Timestamp(extreme(clock), unit="s") for extreme in (np.nanmin, np.nanmax))
-    table.warn(f"The due dates range from {first:%Y-%m-%d} to {last:%Y-%m-%d}.")
+    table.note(f"The due dates range from {first:%Y-%m-%d} to {last:%Y-%m-%d}.")
     if is_day.any():
-        table.warn("A due date without a time of day means the end of that day.")
+        table.note("A due date without a time of day means the end of that day.")
     elif not np.nansum(clock % timestamps.DAY):
-        table.warn("All due dates are at 00:00, the start of their day. For its end, leave out the time.")
+        table.note("All due dates are at 00:00, the start of their day. For its end, leave out the time.")
 
 
 def _refuse_old_dates(table: OrderTable, clock: dict[str, np.ndarray], present: float) -> None:
@@ -216,7 +216,7 @@ def _seconds_by_text(
             tables[role].refuse(column.isin(differing) & ~is_dotted, role, rule)
     if len(differing):
         day = pd.Timestamp(best[differing[0]], unit="s")
-        table.warn(f"The date {shown(differing[0])} is read as {day.day} {day.month_name()} {day.year}.")
+        table.note(f"The date {shown(differing[0])} is read as {day.day} {day.month_name()} {day.year}.")
     return best
 
 

@@ -55,7 +55,7 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
     unit = given or (default if np.isfinite(default) else smallest)
     if table.options.hours is not None and given and given >= SECONDS["d"]:
         raise TraceError(f"--time_unit: {_DAYS_RULE}")
-    table.warn(f"All times are counted in {_NAMES[unit]}.")
+    table.note(f"All times are counted in {_NAMES[unit]}.")
     columns = {}
     for role, (values, units, is_number) in parsed.items():
         is_bare = np.isnan(units) & (np.abs(values) > 0.0)
@@ -72,7 +72,11 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
             tables[role].refuse(in_days & (np.abs(values) > 0.0), role, _DAYS_RULE)
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
-            table.warn(f"The numbers in {shown(table.headings[role])} are read as {names}.")
+            meaning = f"The numbers in {shown(table.headings[role])} are read as {names}."
+            if role == "setup" and is_bare.any() and np.isfinite(of_times) and not table.is_settled(role):
+                table.warn(f"{meaning} To settle it, add a unit to the heading, as in 'Setup (min)'.")
+            else:
+                table.note(meaning)
         columns[role] = np.where(used == unit, values, values * used / unit)
     return columns, unit
 
@@ -140,7 +144,11 @@ def _in_seconds(table: OrderTable, role: str, units: np.ndarray) -> np.ndarray:
     seconds[in_minutes] /= 60.0
     for rows, meaning in ((in_minutes, "minutes and seconds"), (is_short & ~in_minutes, "hours and minutes")):
         if rows.any():
-            table.warn(f"{table.example(role, rows)} in {shown(table.headings[role])} is read as {meaning}.")
+            reading = f"{table.example(role, rows)} in {shown(table.headings[role])} is read as {meaning}."
+            if role in ("time", "setup") and np.isnan(units[rows]).any():
+                table.warn(f"{reading} To settle it, add (hh:mm) or (mm:ss) to the heading.")
+            else:
+                table.note(reading)
     spelt = cells.str.replace(r",(\d\d?\D)", r".\1", regex=True)  # 1,5 h
     if (is_spelt := (spelt.str.count(SPELT_LENGTH).gt(0) & (cells != "")).to_numpy()).any():
         seconds[is_spelt] = parse_durations(pa.array(spelt[is_spelt].tolist()), spelt=True)

@@ -39,11 +39,13 @@ class FrameTable(OrderTable):
         self._names = [str(heading).strip() for heading in frame.columns]
         self._matching = headings.match_columns(name, self._names, options)
         self.notes = list(self._matching.notes)
+        self.warnings = []
         columns = {role: frame.iloc[:, index] for role, index in self._matching.indices.items()}
         self._numeric = {role for role, column in columns.items() if column.dtype.kind in "iuf"}
         self._decimal_rule = decimals.DecimalRule(self.separator, ())
         try:
             cells = pd.DataFrame({role: _texts(column) for role, column in columns.items()})
+            self._rival_cells = pd.DataFrame({at: _texts(frame.iloc[:, at]) for at in self._matching.rivals})
         except UnicodeEncodeError as error:
             raise TraceError(f"{name}: the cell {shown(error.object)} is not valid Unicode text") from None
         cells = cells[(cells != "").any(axis=1)]

@@ -20,7 +20,7 @@ from camac_dra.utils.tabular.header import folded
 from camac_dra.utils.tabular.layout import plain_heading
 
 REQUIRED = ("order", "machine", "time")
-PLANNING = ("due", "release", "weight", "setup", "family", "quantity")  # a plain job shop has none of them
+PLANNING = ("due", "release", "weight", "setup", "family", "quantity", "places")  # a plain job shop has none
 MOMENTS = ("release", "due", "unavailable_until")  # dates, or times that count from time 0
 STATE = ("running", "unavailable_until")
 
@@ -33,6 +33,7 @@ _OPERATION = "(operation|oper|op|vorgangs?|arbeitsgang)"
 _PLANNED = "(planned|standard|std|estimated|est|expected)?"
 _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|production|cycle|unit|piece)"
 _PIECE = "(piece|pc|unit|part|item)"
+_PRODUCT = r"products?|items?|parts?|articles?|materials?|sku|artikel\w*|routes?|routings?"
 _WHEN = "(date|time|datetime|at|by|on)?"
 # The patterns of a role are in order of preference.
 _USUAL = {
@@ -65,15 +66,33 @@ _USUAL = {
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
+    "places": ["places", f"({_MACHINE}|{_CENTRE}|job|parallel)?(capacity|slots)|parallel{_MACHINE}s"],
     "running": ["(is)?running"],
     "unavailable_until": ["(machine)?(unavailable|down)until"],
     "best_known": ["bestknown"],
     "optimal_start": ["optimalstart"],
 }
 ROLES = tuple(_USUAL)
+# Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
+_SUGGESTIONS = (
+    ("", r"start\w*|ends?|finish\w*|complete\w*|done|scrap\w*|reject\w*|dates?|due|deadline|release\w*"),
+    ("", r"arriv\w*|created|stamp|zone|lead|rate|costs?|price|per (h|hr|hour|day|shift|week)"),
+    ("places", r"capacity|places|slots|parallel|(number|num|no) (of )?machines|machine (count|qty|quantity)"),
+    ("setup", r"set ?ups?|change ?overs?|rüst\w*"),
+    ("quantity", r"qty|quantit\w+|\w*menge|anzahl"),
+    ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?"),
+    ("quantity", r"pieces|pcs|units|parts|count|amount|stück\w*|(lot|batch|order) size"),
+    ("", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
+    ("step", r"operations?|oper|op|task|activity|process|descr?\w*|text|vorgang\w*|arbeitsgang|bezeichnung"),
+    ("step", _PRODUCT),
+)
 _TIMED = ("time", "setup", *MOMENTS)  # their headings may state a unit
 _OTHER_UNITS = {"m": SECONDS["min"], "d": SECONDS["d"], "w": SECONDS["w"], "weeks": SECONDS["w"]}
 _MAX_LISTED = 30  # headings in a message
+_SECOND_TABLE = (
+    " If orders name a product, and its route stands in a second table, join the two first "
+    "(docs/orders.md, Routes in a second table)."
+)
 
 
 @dataclass
@@ -82,6 +101,7 @@ class Matching:
 
     indices: dict[str, int] = field(default_factory=dict)
     unsupported: list[int] = field(default_factory=list)  # columns that only an order book can use
+    rivals: dict[int, str] = field(default_factory=dict)  # the role that each unused column suggests
     notes: list[str] = field(default_factory=list)
 
 
@@ -102,14 +122,20 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
         elif ranks and (options.limited or role not in STATE):
             _choose(place, headings, role, ranks, options.plain, matching)
     if missing := [role for role in REQUIRED if role not in matching.indices]:
+        has_products = any(_has_word(_PRODUCT, heading) for heading in headings)
         raise TraceError(
             f"{place}: the header must contain {', '.join(missing)}, got {listed(headings)}. Each row must "
             f"be one operation. Rename the columns, or pass --columns {'=HEADING,'.join(missing)}=HEADING."
+            + _SECOND_TABLE
+            * (has_products or missing == ["machine", "time"])
         )
+    if not options.plain:
+        unused = (index for index in usual if index not in matching.indices.values())
+        matching.rivals = {index: role for index in unused if (role := _suggested_role(headings[index]))}
     if matching.unsupported:
         matching.notes.append(
             f"This scenario ignores {listed([headings[index] for index in sorted(matching.unsupported)])}. "
-            f"For due dates, releases, weights, set-ups and quantities, {USE_ORDER_BOOK}."
+            f"For due dates, releases, weights, set-ups, quantities and places, {USE_ORDER_BOOK}."
         )
     return matching
 
@@ -194,7 +220,8 @@ def _choose(
         )
     if chosen:
         matching.indices[role] = chosen[0]
-    if rivals := [headings[index] for index in best if index not in chosen]:
+    is_checked_later = not plain and role in ("time", "setup", "quantity")  # with their cells
+    if not is_checked_later and (rivals := [headings[index] for index in best if index not in chosen]):
         matching.notes.append(f"If {shown(rivals[0])} is the {role}, pass {columns_flag(role, rivals[0])}.")
 
 
@@ -213,6 +240,16 @@ def _usual_role(heading: str) -> tuple[str, int]:
                 if re.fullmatch(pattern, spelling):
                     return role, rank
     return "", 0
+
+
+def _suggested_role(heading: str) -> str:
+    """Return the role that an unused heading suggests, or an empty string."""
+    suggested = (role for role, pattern in _SUGGESTIONS if _has_word(pattern, heading))
+    return _usual_role(heading)[0] or next(suggested, "")
+
+
+def _has_word(pattern: str, heading: str) -> bool:
+    return bool(re.search(rf"\b({pattern})\b", " ".join(_words(heading))))
 
 
 def _words(heading: str) -> list[str]:

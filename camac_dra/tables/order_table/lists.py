@@ -15,6 +15,7 @@ from camac_dra.tables.order_table.headings import is_plural, listed
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
+from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular.decimals import NUMBER
 
 _USUAL_SEPARATORS = ("|", ";", ",")
@@ -43,18 +44,31 @@ def expand_lists(table: OrderTable) -> np.ndarray:
     check_rows(table.path, counts.sum())
     is_short = [_is_abbreviated(names) for names in machines]
     table.refuse(is_short, "machine", "must give each name in full, as in M1|M2")
-    if (counts > 1).any():
-        table.warn(f"Cells such as {table.example('machine', counts > 1)} list alternative machines.")
+    _describe_lists(table, counts > 1)
     columns = {"machine": list(chain.from_iterable(machines))}
     alone = {names[0] for names in machines if len(names) == 1}.union(table.machine_cells["machine"])
     if only_listed := sorted(set(columns["machine"]) - alone):
-        table.warn(f"These machines occur only in lists: {listed(only_listed)}.")
+        table.note(f"These machines occur only in lists: {listed(only_listed)}.")
     for role in ("time", "setup"):
         if role in table:
             columns[role] = _expand_times(table, role, [separators.get(cell, "") for cell in cells], counts)
     source = np.repeat(np.arange(len(cells)), counts)
     table.replace_cells(table.cells.iloc[source].assign(**columns))
     return source
+
+
+def _describe_lists(table: OrderTable, is_list: np.ndarray) -> None:
+    """Note the lists (J,), as a warning if one may be an order's whole route."""
+    is_only_row = ~table.cells["order"].duplicated(keep=False) & ("step" not in table)
+    if (is_doubtful := is_list & is_only_row & ~table.cells["machine"].str.contains(r"\|| or ")).any():
+        table.warn(
+            f"{table.example('machine', is_doubtful)} in {shown(table.headings['machine'])} is taken to list "
+            "alternative machines, so only one is planned. A route needs a row per operation; to confirm, "
+            "separate them with |.",
+            is_doubtful,
+        )
+    elif is_list.any():
+        table.note(f"Cells such as {table.example('machine', is_list)} list alternative machines.")
 
 
 def _find_separators(table: OrderTable) -> dict[str, str]:
@@ -79,7 +93,7 @@ def _find_separators(table: OrderTable) -> dict[str, str]:
     if doubtful.any():
         remedy = USE_ORDER_BOOK if table.options.plain else "separate them with |"
         name = table.example("machine", doubtful)
-        table.warn(
+        table.note(
             f"{name} is read as the name of one machine. For alternative machines, {remedy}.", doubtful
         )
     return separators
@@ -150,7 +164,7 @@ def _expand_times(table: OrderTable, role: str, separators: list[str], counts: n
     lengths = np.array([len(entries) for entries in times])
     table.refuse((lengths > 1) & (lengths != counts), role, "must be one value, or one for each machine")
     if (lengths > 1).any():
-        table.warn(f"Cells such as {table.example(role, lengths > 1)} give each machine's {role}.")
+        table.note(f"Cells such as {table.example(role, lengths > 1)} give each machine's {role}.")
     if (is_number := has_comma & ~is_split & (counts == 2)).any():
         table.warn(f"{table.example(role, is_number)} is read as one {role} for both machines.", is_number)
     return [

@@ -12,9 +12,16 @@ import pandas as pd
 
 from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
+from camac_dra.tables.order_table.guesses import (
+    describe_weights,
+    warn_of_missing_work,
+    warn_of_progress,
+    warn_of_rival_columns,
+)
 from camac_dra.tables.order_table.headings import MOMENTS, columns_flag, is_per_piece, is_total, listed
 from camac_dra.tables.order_table.lists import expand_lists
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK
+from camac_dra.tables.order_table.places import expand_places, read_places, seat_running
 from camac_dra.tables.order_table.state import (
     add_machine_state,
     add_running,
@@ -22,8 +29,9 @@ from camac_dra.tables.order_table.state import (
     describe_machines,
     running_marks,
 )
-from camac_dra.tables.order_table.steps import read_steps
+from camac_dra.tables.order_table.steps import continue_orders, read_steps
 from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.order_table.working_hours import twelve_hour_warnings
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.timeline import Timeline
@@ -49,6 +57,7 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     for role in (role for role in ("release", "due") if role in table):
         clear_placeholders(table, role)
     _ignore_needless_columns(table)
+    continue_orders(table)
     source = expand_lists(table)
     rows = pd.DataFrame({role: table.names(role) for role in ("order", "machine")})
     rows["instance"] = table.names("instance") if "instance" in table else default_instance
@@ -58,14 +67,16 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     times, unit, timeline = _read_times(table, machines)
     unavailable_until = times.pop("unavailable_until", None)
     rows = rows.assign(**steps, **times)
-    rows["time"] *= np.where(running_marks(table), 1.0, _quantities(table, order))
+    running = running_marks(table)
+    rows["time"] *= np.where(running, 1.0, _quantities(table, order))
     if "setup" in table:
         rows["setup"] = rows["setup"].fillna(0.0)
         if "family" in table:
             rows["family"] = table.names("family", optional=True)
-        table.warn(_describe_setups(rows))
+        table.note(_describe_setups(rows))
     if "weight" in table:
         rows["weight"] = table.numbers("weight", optional=True)
+        describe_weights(table, rows["weight"])
     for role in (role for role in _IF_EMPTY if role in table):
         rows[role] = _order_values(table, role, rows[role], order)
     if "optimal_start" in table:
@@ -73,7 +84,15 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     if "best_known" in table:
         rows["best_known"] = _best_known(table, rows["instance"])
     rows = add_machine_state(table, rows, machines, unavailable_until)
-    rows = add_running(table, rows, order, source)
+    if not table.options.plain:
+        warn_of_missing_work(table, (rows["time"] == 0.0).to_numpy() & ~running)
+        warn_of_rival_columns(table)
+        warn_of_progress(table)
+    if "places" in table:
+        rows = seat_running(rows.assign(places=read_places(table, rows)), running)
+        rows = expand_places(add_running(table, rows, order, source))
+    else:
+        rows = add_running(table, rows, order, source)
     _note_unused_columns(table)
     return Reading(rows, None if np.isnan(unit) else float(unit), timeline)
 
@@ -84,6 +103,7 @@ def _ignore_needless_columns(table: OrderTable) -> None:
         "weight": ("due" not in table, "there are no due dates"),
         "quantity": (is_total(table.headings["time"]), "the times are totals"),
         "best_known": ("due" in table, "the makespan is not the goal when there are due dates"),
+        "places": (table.options.live, "a running shop must name each place as a machine"),
         "optimal_start": (not table.options.plain, "it describes a plain job shop"),
     }
     for role, (is_needless, reason) in reasons.items():
@@ -121,10 +141,12 @@ def _read_times(
     if counted:
         names = " and ".join(shown(table.headings[role]) for role in counted)
         in_unit = f", in the unit of {shown(table.headings['time'])}" if np.isnan(unit) else ""
-        table.warn(f"The values of {names} count from time 0{in_unit}.")
+        table.note(f"The values of {names} count from time 0{in_unit}.")
     if not has_timeline:
         return columns, unit, None
     dates, timeline = read_dates(table, dated, unit)
+    for warning in twelve_hour_warnings(table.options.hours or ""):
+        table.warn(warning)
     return columns | dates, unit, timeline
 
 
@@ -133,18 +155,25 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     time = shown(table.headings["time"])
     if "quantity" not in table:
         if is_per_piece(table.headings["time"]):
-            table.warn(f"No quantity is read, so {time} is taken as the time for the whole order.")
+            say = table.note if "quantity" in dict(table.options.columns) else table.warn
+            say(
+                f"No quantity is read, so {time} is taken as the time for the whole order. To multiply it, "
+                f"pass {columns_flag('quantity')}HEADING; to confirm, {columns_flag('quantity')}."
+            )
         return 1.0
     stated = pd.Series(table.numbers("quantity", optional=True))
     varies = stated.groupby(order).transform("nunique") > 1
     quantities = stated.fillna(stated.groupby(order).transform("first").mask(varies))
     table.refuse(quantities.isna(), "quantity", "must be given, unless the order's other rows agree on one")
-    table.warn(
-        f"{time} is per piece, and is multiplied by {shown(table.headings['quantity'])} "
-        f"(if it is for the whole order, pass {columns_flag('quantity')})."
-    )
+    heading = table.headings["quantity"]
+    meaning = f"{time} is per piece, and is multiplied by {shown(heading)}"
+    remedy = f"if it is for the whole order, pass {columns_flag('quantity')}"
+    if is_per_piece(table.headings["time"]) or "quantity" in dict(table.options.columns):
+        table.note(f"{meaning} ({remedy}).")
+    else:
+        table.warn(f"{meaning} ({remedy}; to confirm, {columns_flag('quantity', heading)}).")
     if varies.any():
-        table.warn("this order's rows have different quantities, and each uses its own.", varies)
+        table.note("this order's rows have different quantities, and each uses its own.", varies)
     return quantities
 
 
@@ -160,7 +189,7 @@ def _order_values(table: OrderTable, role: str, stated: pd.Series, order: np.nda
     values = table.common_values(role, stated, order, "throughout an order")
     if values.isna().any():
         effect = "are never late" if role == "due" else f"get {_IF_EMPTY[role]:g}"
-        table.warn(f"orders without a value in {shown(table.headings[role])} {effect}.", values.isna())
+        table.note(f"orders without a value in {shown(table.headings[role])} {effect}.", values.isna())
     values = values.fillna(_IF_EMPTY[role])
     return values.clip(lower=0.0) if role == "release" else values
 
@@ -177,16 +206,16 @@ def _best_known(table: OrderTable, instance: pd.Series) -> pd.Series | float:
     except TraceError as error:
         if table.options.limited:
             raise
-        table.warn(f"{str(error).removeprefix(f'{table.path}, ')} The column is ignored.")
+        table.note(f"{str(error).removeprefix(f'{table.path}, ')} The column is ignored.")
         return np.nan
     return first
 
 
 def _note_unused_columns(table: OrderTable) -> None:
     if unused := table.unused_headings():
-        table.warn(f"Ignored columns: {listed(unused)}.")
+        table.note(f"Ignored columns: {listed(unused)}.")
     check_unread_state(table, unused)
     priorities = [heading for heading in unused if "prio" in heading.casefold()]
     if priorities and "due" in table and "weight" not in table:
         flag = columns_flag("weight", priorities[0])
-        table.warn(f"All orders count equally. If a larger {shown(priorities[0])} counts more, pass {flag}.")
+        table.note(f"All orders count equally. If a larger {shown(priorities[0])} counts more, pass {flag}.")

@@ -17,23 +17,17 @@ from camac_dra.utils.errors import TraceError, did_you_mean
 from camac_dra.utils.schema.base import shown
 
 _YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
-_NO = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
+NOT_RUNNING = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
 _STOP_BEGINS = r"(?i)(down|unavailable|maintenance|stop|blocked).*(from|since|start|begin)|^(from|since)$"
-_PROGRESS = r"(?i)status|^state$|progress|started|finished|completed|^done$"
 
 
 def check_unread_state(table: OrderTable, unused: Sequence[str]) -> None:
-    """Warn of ``unused`` headings that describe progress, and refuse those for the beginning of a stop."""
+    """Refuse ``unused`` headings for the beginning of a stop."""
     for heading in unused:
         if "unavailable_until" in table and re.search(_STOP_BEGINS, heading):
             raise TraceError(
                 f"{table.path}: {shown(heading)} is not supported, because stops must have begun by time 0. "
                 "Remove that column, and the later stops"
-            )
-        if "running" not in table and not table.options.plain and re.search(_PROGRESS, heading):
-            table.warn(
-                f"Every row is planned in full, whatever {shown(heading)} says. Remove finished steps, and "
-                "mark those in progress in a column running."
             )
 
 
@@ -102,7 +96,7 @@ def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source
         rule = "must not mark an order that is released after time 0 (correct its release, or set --now)"
         table.refuse(running & (rows["release"] > 0.0), "running", rule)
     pieces = " It is for all pieces together." * ("quantity" in table)
-    table.warn(f"Running operations: {running.sum():,}. Their time is what is left.{pieces}")
+    table.note(f"Running operations: {running.sum():,}. Their time is what is left.{pieces}")
     rows = rows.assign(running=running)
     if "setup" in rows:
         rows["setup"] = rows["setup"].mask(running, 0.0)
@@ -116,7 +110,7 @@ def running_marks(table: OrderTable) -> np.ndarray:
     cells = table.cells["running"].str.lower()
     running = cells.str.fullmatch(_YES).to_numpy(bool)
     rule = f"must be yes, no or empty (to leave the column out, pass {columns_flag('running')})"
-    table.refuse(~running & ~cells.str.fullmatch(_NO).to_numpy(bool), "running", rule)
+    table.refuse(~running & ~cells.str.fullmatch(NOT_RUNNING).to_numpy(bool), "running", rule)
     return running
 
 

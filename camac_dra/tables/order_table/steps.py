@@ -12,13 +12,40 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.texts import floats
+from camac_dra.tables.order_table.guesses import warn_of_merged_rows
 from camac_dra.tables.order_table.headings import columns_flag, role_of
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
-from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.order_table.table import OrderTable, narrowed
 from camac_dra.utils.schema.base import shown
 
 _CODE = r"(?:[^\W\d]+\.? )?\S*\d[A-Za-z.]?"  # 10, 10A, "Op 10" or "J1-2", but not "3D inspection"
 _OMIT = f"to run every row in turn, remove the column or pass {columns_flag('step')}"
+
+
+def continue_orders(table: OrderTable) -> None:
+    """Give each operation without an order to the order above it, except in a running shop.
+
+    Raises:
+        TraceError: such a row's step is lower than the one above it, so it may begin another order.
+    """
+    cells = table.cells
+    is_operation = (cells[[role for role in ("step", "machine", "time") if role in table]] != "").all(axis=1)
+    is_continued = is_operation & (cells["order"] == "") & (cells["order"] != "").cummax()
+    if table.options.live or not table.options.limited or not is_continued.any():
+        return
+    steps = narrowed(cells["step"]) if "step" in table else pd.Series("", cells.index)
+    rise = pd.Series(floats(steps.str.replace(r"^\D+", "", regex=True)), cells.index).diff()
+    table.refuse(is_continued & (rise < 0), "order", "must not be empty where the steps begin again")
+    message = "a row without an order continues the order above it."
+    if (is_doubtful := is_continued & ~(rise > 0)).any():
+        table.warn(
+            f"{message} If it is another order, name it in {shown(table.headings['order'])}.", is_doubtful
+        )
+    else:
+        table.note(message, is_continued)
+    names = {role: cells[role] for role in ("instance", "order") if role in table}
+    filled = {role: column.mask(is_continued & (column == "")).ffill() for role, column in names.items()}
+    table.replace_cells(cells.assign(**filled))
 
 
 def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict[str, np.ndarray]:
@@ -36,13 +63,15 @@ def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict
         rank = pd.Series(source).groupby(order).rank(method="dense").to_numpy(int)
         step = rank.astype(str)
     else:
-        table.warn("There are no steps, so each order's rows are its route, from top to bottom.")
+        table.note("There are no steps, so each order's rows are its route, from top to bottom.")
         return {"rank": source}
     if _repeats(order).any() and np.array_equal(_repeats(order), _repeats(order, rank)):
         _refuse_rival_column(table, _repeats(order) & ~_repeats(source))
-        table.warn(
+        table.note(
             "Each order runs on only one of its machines. A route needs a row and a step per operation."
         )
+    if (is_merged := _repeats(order, rank) & ~_repeats(source)).any():
+        warn_of_merged_rows(table, pd.MultiIndex.from_arrays([order, rank]).factorize()[0], is_merged)
     return {"rank": rank, "step": step}
 
 
@@ -63,18 +92,13 @@ def _ranks_and_names(
     steps = table.cells["step"]
     table.refuse(steps == "", "step", f"must not be empty ({_OMIT})")
     if (rank := _step_numbers(steps, order)) is None:
-        if (is_number := np.isfinite(floats(steps))).any():
+        if (is_number := np.isfinite(floats(narrowed(steps)))).any():
             table.refuse(~is_number, "step", f"must be a number, as in other rows ({_OMIT})")
-        table.warn(
-            "The steps are names, so each order's rows are its route, from top to bottom. Consecutive rows "
-            f"of one step on different machines are alternatives ({_OMIT})."
-        )
+        table.note("The steps are names, so each order's rows are its route, from top to bottom.")
         return _named_steps(table, order, source)
     for rule, wrong in _numbering_faults(table, order, rank).items():
         table.refuse(wrong, "step", f"must not {rule} ({_OMIT})")
     _note_numbers(table, order, rank)
-    if (_repeats(order, rank) & ~_repeats(source)).any():
-        table.warn("Rows of one step are alternative machines.")
     return rank, steps.to_numpy()
 
 
@@ -100,6 +124,7 @@ def _plain_ranks(table: OrderTable, order: np.ndarray, source: np.ndarray) -> np
 
 def _step_numbers(steps: pd.Series, order: np.ndarray) -> np.ndarray | None:
     """Return the ranks (O,) of steps such as 10, "Op10" or "J1-2", or None if the steps are names."""
+    steps = narrowed(steps)
     if np.isfinite(numbers := floats(steps)).all():
         return numbers
     prefixes = steps.str.replace(r"(?s)\d.*|[\s._#-]", "", regex=True).str.lower().to_numpy()
@@ -113,7 +138,7 @@ def _numbering_faults(table: OrderTable, order: np.ndarray, rank: np.ndarray) ->
     """Return the rows (O,) whose numbers do not give a clear route, by cause."""
     steps, machines = (table.cells[role].to_numpy() for role in ("step", "machine"))
     if (is_doubtful := _descends(order, rank)).any():
-        is_doubtful = is_doubtful & ~_is_sortable(table.cells["step"], order)
+        is_doubtful = is_doubtful & ~_is_sortable(narrowed(table.cells["step"]), order)
     return {
         "repeat a number in another spelling": _repeats(order, rank) & ~_repeats(order, steps),
         "repeat with the same order and machine": _repeats(order, rank, machines),
@@ -138,9 +163,9 @@ def _descends(order: np.ndarray, rank: np.ndarray) -> np.ndarray:
 
 def _note_numbers(table: OrderTable, order: np.ndarray, rank: np.ndarray) -> None:
     if _descends(order, rank).any():
-        table.warn(f"Routes follow the steps' numbers, which differ from the sequence of the rows ({_OMIT}).")
+        table.note(f"Routes follow the steps' numbers, which differ from the sequence of the rows ({_OMIT}).")
     else:
-        table.warn("Routes follow the steps' numbers.")
+        table.note("Routes follow the steps' numbers.")
 
 
 def _named_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> tuple[np.ndarray, np.ndarray]:

@@ -28,18 +28,30 @@ from camac_dra.utils.tabular.layout import plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
-_OF_MACHINES = ("instance", "machine", "family", "unavailable_until", "unit", "running", "best_known")
+_OF_MACHINES = (
+    "instance",
+    "machine",
+    "family",
+    "unavailable_until",
+    "unit",
+    "running",
+    "best_known",
+    "places",
+)
+_NARROW = {code + 0xFEE0: code for code in range(ord("!"), ord("~") + 1)}
+_NUMERIC = ("time", "setup", "quantity", "weight", "places", *headings.MOMENTS)
 _NO_END = ("?", "unavailable", "not available")  # in unavailable_until, these do not mean "available"
 
 
 class OrderTable(Trace):
-    """A `Trace` in memory whose columns are named by their roles, and which collects its warnings.
+    """A `Trace` in memory whose columns are named by their roles, and which collects its notes.
 
     Attributes:
         cells: the text of each role in the rows of operations, indexed by line number.
         machine_cells: the same for the rows without an order, which describe their machine.
         headings: the heading of each role in use.
         notes: sentences for the user on how the table is read.
+        warnings: the notes on guesses that may change the work or the verdict.
     """
 
     def __init__(self, path: str, file: TextFile, options: ReadOptions) -> None:
@@ -47,11 +59,14 @@ class OrderTable(Trace):
         self.path = path
         self.options = options
         self.notes: list[str] = []
+        self.warnings: list[str] = []
         super().__init__(path, headings.REQUIRED, file=file)
+        self.warnings = [note for note in file.notes if "--sheet" in note and options.sheet is None]
         self.separator = self._header.separator
         self._names = self._header.names
         indices = self._matching.indices
-        columns = pd.concat(self._read_chunks(sorted(set(indices.values()))))
+        columns = pd.concat(self._read_chunks(sorted({*indices.values(), *self._matching.rivals})))
+        self._rival_cells = columns[list(self._matching.rivals)]
         self._use_cells(pd.DataFrame({role: columns[index] for role, index in indices.items()}))
 
     def __contains__(self, role: str) -> bool:
@@ -71,16 +86,31 @@ class OrderTable(Trace):
         table.replace_cells(cells)
         return table
 
-    def warn(self, message: str, rows: Any = None) -> None:
+    def note(self, message: str, rows: Any = None) -> None:
         """Add a note, with the first line that is marked in ``rows`` (J,), if given."""
         if rows is not None:
             line = self.line(rows)
             message = f"{line[0].upper()}{line[1:]}: {message}"
         self.notes.append(message)
 
+    def warn(self, message: str, rows: Any = None) -> None:
+        """Add a `note` that is also one of the ``warnings``."""
+        self.note(message, rows)
+        self.warnings.append(self.notes[-1])
+
     def ignore(self, role: str, reason: str) -> None:
-        """Stop using a column, and note the reason."""
-        self.warn(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
+        """Stop using a column, and note the reason. It is a warning if ``--columns`` names the column."""
+        say = self.warn if role in dict(self.options.columns) else self.note
+        say(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
+
+    def is_settled(self, role: str) -> bool:
+        """Return whether a column's role is no guess: it is the heading itself, or ``--columns`` gives it."""
+        return self.headings[role] == role or role in dict(self.options.columns)
+
+    def rival_cells(self, role: str) -> dict[str, pd.Series]:
+        """Return the unused columns (J,) whose headings suggest ``role``, by heading."""
+        rivals = (index for index, suggested in self._matching.rivals.items() if suggested == role)
+        return {self._names[index]: self._rival_cells[index].loc[self.cells.index] for index in rivals}
 
     def line(self, rows: Any) -> str:
         """Name the first line that is marked in ``rows`` (J,), as in "line 7"."""
@@ -138,6 +168,7 @@ class OrderTable(Trace):
             role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
         }
         optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]
+        cells = cells.assign(**{role: narrowed(cells[role]) for role in _NUMERIC if role in indices})
         is_missing = {role: _is_missing(cells[role], role) for role in indices}
         cells = cells.assign(**{role: cells[role].mask(is_missing[role], "") for role in optional})
         of_operations = [is_missing[role] for role in indices if role not in _OF_MACHINES]
@@ -149,7 +180,7 @@ class OrderTable(Trace):
         self.machine_cells = cells[is_machine].assign(order="")
         self.replace_cells(cells[~is_machine])
         for role in optional:
-            if is_missing[role][~is_machine | (role in headings.STATE)].all():
+            if is_missing[role][~is_machine | (role in (*headings.STATE, "places"))].all():
                 self.ignore(role, "it is empty")
 
     def _header_in(self, head: str, required: Sequence[str]) -> Header | None:
@@ -171,6 +202,11 @@ class OrderTable(Trace):
     def _label(self, column: str) -> str:
         heading = self.headings[column]
         return column if folded(heading) == column else f"{column} ({shown(heading)})"
+
+
+def narrowed(cells: pd.Series) -> pd.Series:
+    """Return the ``cells`` with ASCII in place of the full-width characters of East Asian keyboards."""
+    return cells.str.translate(_NARROW) if cells.str.contains("[\uff01-\uff5e]").any() else cells
 
 
 def _is_missing(cells: pd.Series, role: str) -> np.ndarray:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date
 from itertools import pairwise
@@ -13,6 +14,7 @@ from camac_dra.utils.timeline import DAY, Calendar
 
 Shift = tuple[int, int, int]  # see `Calendar.shifts`
 
+_HOUR = 3_600
 _WEEKDAYS = ("monday", "tuesday", "wednesday", "thursday", "friday", "saturday", "sunday")
 _DAYS = r"([a-z]{2,})(?:-([a-z]{2,}))?"
 _TIMES = r"(\d\d?)(?::([0-5]\d))?-(\d\d?)(?::([0-5]\d))?"
@@ -38,7 +40,7 @@ def parse_hours(text: str) -> tuple[Shift, ...]:
     Raises:
         TraceError: the text is malformed, has no working time, or has shifts that overlap.
     """
-    words = _words(re.sub("[-–—]", "-", text.casefold()), "-")
+    words = _words_of_hours(text)
     shifts: list[Shift] = []
     days = list(range(7)) if all(word[0].isdigit() for word in words) else []
     has_times = False
@@ -62,6 +64,22 @@ def parse_hours(text: str) -> tuple[Shift, ...]:
     return tuple(shifts)
 
 
+def twelve_hour_warnings(text: str) -> Iterator[str]:
+    """Yield a warning for each night shift in valid hours that is a day shift on the 12-hour clock."""
+    for word in dict.fromkeys(_words_of_hours(text)):
+        if found := re.fullmatch(_TIMES, word):
+            start, end = _start_and_end(found)
+            is_long = start < 13 * _HOUR and DAY + _HOUR <= end < 1.5 * DAY
+            is_early = _HOUR <= start < 5 * _HOUR and end < DAY / 2 and not word.startswith("0")
+            if is_long or is_early:
+                by_day = (start + is_early * DAY // 2, (end + DAY // 2) % DAY)
+                times = "-".join(f"{each // _HOUR:02}:{each % _HOUR // 60:02}" for each in by_day)
+                yield (
+                    f"--hours uses the 24-hour clock, so {word} is a shift of {(end - start) / _HOUR:.3g} h "
+                    f"that works at night. For the afternoon, write {times}."
+                )
+
+
 def parse_holidays(text: str) -> tuple[tuple[int, int], ...]:
     """Return the first and last day, counted from 1970, of each date or range of dates.
 
@@ -69,6 +87,10 @@ def parse_holidays(text: str) -> tuple[tuple[int, int], ...]:
         TraceError: an entry is malformed, or ends before it starts.
     """
     return tuple(map(_holiday, _words(text, "..") or [text]))
+
+
+def _words_of_hours(text: str) -> list[str]:
+    return _words(re.sub("[-–—]", "-", text.casefold()), "-")
 
 
 def _words(text: str, joint: str) -> list[str]:
@@ -92,7 +114,7 @@ def _weekday(word: str) -> int:
 
 def _start_and_end(found: re.Match[str]) -> tuple[int, int]:
     """Return a shift's start and end in seconds from 00:00 of its first day."""
-    start, end = (3_600 * int(found[hour]) + 60 * int(found[hour + 1] or 0) for hour in (1, 3))
+    start, end = (_HOUR * int(found[hour]) + 60 * int(found[hour + 1] or 0) for hour in (1, 3))
     if start >= DAY or end > DAY:
         raise TraceError(f"must have shifts that start before 24:00 and end by then, got {shown(found[0])}")
     if start == end:

@@ -105,8 +105,10 @@ class OrderFile(Section):
         if self.orders is None or self.orders.startswith(BUILTIN):
             return ()
         orders = read_orders(self.orders, self._options())
-        shops = select_shops(orders.shops, self.instances, self.orders)
-        return reading_notes(replace(orders, shops=shops), Path(self.orders).name, plain=self.plain)
+        orders = replace(orders, shops=select_shops(orders.shops, self.instances, self.orders))
+        notes = reading_notes(orders, Path(self.orders).name, plain=self.plain)
+        warnings = reading_warnings(orders)
+        return (*(note for note in notes if note not in warnings), *(f"Warning: {each}" for each in warnings))
 
     def _options(self) -> ReadOptions:
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
