@@ -92,6 +92,9 @@ def test_different_work_under_one_step_number_is_named(heading, flags):
         ("Job,Machine,Time,Weight,Due\nA,a,1,4,9\nB,a,1,2,9", "'Weight' is the cost.*--columns weight=;"),
         ("order,machine,time,weight,due\nA,a,1,2400,9\nB,a,1,0.4,9", "If it is a mass"),
         ("order,machine,time,% Complete\nA,a,1,50", "planned in full, whatever '% Complete' says"),
+        ("order,machine,time,running,Status\nA,a,1,no,done", "'Status' says.*--columns running=running"),
+        ("order,machine,hours,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' is ignored"),
+        ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "'Predecessors' is ignored"),
         ("Job,Machine,Run hours,Setup\nA,a,1,30", "'Setup' are read as hours. To settle it"),
         ("Job,Machine,Duration\nA,a,1:30", r"hours and minutes. To settle it, add \(hh:mm\)"),
         ('Job,Machines,Time\nA,"M1,M2","3,5"', "A route needs a row per operation"),
@@ -196,6 +199,7 @@ def test_full_width_steps_sort_among_others_and_keep_their_spelling():
         ("order,step,machine,time\nA,10,a,1\n,20,b,2", {"live": True}, "line 3: order must not be empty"),
         ("Order,Product,Quantity,Due\nA,P1,5,9", {}, "second table, join .*Routes in a second table"),
         ("Product,Step,Machine,Time\nP1,1,a,5", {}, "second table"),
+        ("order,machine,Unit/hour,Qty\nA,a,50,100", {}, "must contain time"),
         ("order,machine,Span\nA,a,5", {}, r"time=HEADING\.$"),
     ],
 )

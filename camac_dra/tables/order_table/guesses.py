@@ -10,7 +10,7 @@ import re
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.order_table.headings import columns_flag, is_total, listed
+from camac_dra.tables.order_table.headings import columns_flag, is_total, listed, seconds_in
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.schema.base import shown
 
@@ -18,6 +18,7 @@ _AMOUNT = r"[0-9.,: ]*[1-9][0-9.,: ]*[A-Za-z]*"  # a number or a duration above 
 _MAX_WEIGHT_RATIO = 100  # masses and prices differ by more, and priorities hardly ever
 _MAX_ZERO_SHARE = 0.05  # of the rows; a few steps, such as sign-offs, take no time
 _PROGRESS = r"(?i)status|^state$|progress|started|finished|complete|\bdone\b|produced"
+_PRECEDENCE = r"(?i)predecessor|successor|precedence|depends|dependenc|vorgänger"
 _WITHOUT = {
     "setup": "no set-up is planned",
     "quantity": "each time is for a whole order",
@@ -25,7 +26,49 @@ _WITHOUT = {
 }
 
 
-def warn_of_rival_columns(table: OrderTable) -> None:
+def warn_of_guesses(table: OrderTable, is_zero: np.ndarray) -> None:
+    """Warn of ignored columns that may change the work, and of waiting rows whose time ``is_zero`` (O,)."""
+    _warn_of_rival_columns(table)
+    _warn_of_missing_work(table, is_zero)
+    _warn_of_unread_units(table)
+    _warn_of_progress(table)
+    if headings := [heading for heading in table.unused_headings() if re.search(_PRECEDENCE, heading)]:
+        table.warn(f"{listed(headings)} is ignored: an operation waits only for its order's earlier steps.")
+
+
+def warn_of_merged_rows(table: OrderTable, operation: np.ndarray, is_merged: np.ndarray) -> None:
+    """Warn that the rows marked in ``is_merged`` (O,) are only alternatives in their ``operation`` (O,)."""
+    step = table.headings["step"]
+    reading = f"rows with the same {shown(step)} are alternative machines, so only one is planned"
+    remedy = f"To plan every row, from top to bottom, pass {columns_flag('step')}"
+    for heading, cells in table.rival_cells("step").items():
+        first = cells.mask(cells == "").groupby(operation).transform("first")
+        if (differs := (cells != "") & (cells != first)).any():
+            names = listed([first[differs].iloc[0], cells[differs].iloc[0]])
+            table.warn(f"{reading}, although {shown(heading)} differs ({names}). {remedy}.", differs)
+            return
+    if table.is_settled("step"):
+        table.note("Rows of one step are alternative machines.")
+    else:
+        table.warn(f"{reading}. {remedy}; to confirm, {columns_flag('step', step)}.", is_merged)
+
+
+def describe_weights(table: OrderTable, weights: pd.Series) -> None:
+    """Say what the ``weights`` (O,) do, as a warning if they may be masses."""
+    heading = table.headings["weight"]
+    meaning = f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first."
+    ratio = weights.max() / weights[weights > 0.0].min()
+    is_clear = "weight" in dict(table.options.columns) or re.search("(?i)tardiness|priority", heading)
+    if not is_clear and ratio > (_MAX_WEIGHT_RATIO if table.is_settled("weight") else 1):
+        table.warn(
+            f"{meaning} If it is a mass, pass {columns_flag('weight')}; to confirm, "
+            f"{columns_flag('weight', heading)}."
+        )
+    else:
+        table.note(meaning)
+
+
+def _warn_of_rival_columns(table: OrderTable) -> None:
     """Warn of ignored columns with amounts that would change the work, unless ``--columns`` has decided."""
     time = table.headings["time"]
     for role in ("time", *_WITHOUT):
@@ -46,35 +89,28 @@ def warn_of_rival_columns(table: OrderTable) -> None:
             )
 
 
-def warn_of_progress(table: OrderTable) -> None:
-    """Warn of ignored columns that may mark finished work, unless ``--columns running=`` has decided."""
+def _warn_of_unread_units(table: OrderTable) -> None:
+    """Warn of ignored columns that hold units of time, such as "Setup unit"."""
+    for heading, cells in table.rival_cells("unit").items():
+        if any(seconds_in(cell) for cell in cells.unique() if cell.casefold() != "m"):
+            table.warn(
+                f"{shown(heading)} is ignored. If it holds for all times of a row, pass "
+                f"{columns_flag('unit', heading)}; otherwise, write the unit in the cells, as in 15 min."
+            )
+
+
+def _warn_of_progress(table: OrderTable) -> None:
+    """Warn of ignored columns that may mark finished work, unless ``--columns`` settles ``running``."""
     headings = [heading for heading in table.unused_headings() if re.search(_PROGRESS, heading)]
-    if headings and "running" not in table and "running" not in dict(table.options.columns):
+    if headings and "running" not in dict(table.options.columns):
+        flag = columns_flag("running", table.headings.get("running", ""))
         table.warn(
             f"Every row is planned in full, whatever {listed(headings)} says. Remove finished steps, and "
-            f"mark those in progress in a column running; to confirm, pass {columns_flag('running')}."
+            f"mark those in progress in a column running; to confirm, pass {flag}."
         )
 
 
-def warn_of_merged_rows(table: OrderTable, operation: np.ndarray, is_merged: np.ndarray) -> None:
-    """Warn that the rows marked in ``is_merged`` (O,) are only alternatives in their ``operation`` (O,)."""
-    step = table.headings["step"]
-    reading = f"rows with the same {shown(step)} are alternative machines, so only one is planned"
-    remedy = f"To plan every row, from top to bottom, pass {columns_flag('step')}"
-    for heading, cells in table.rival_cells("step").items():
-        first = cells.mask(cells == "").groupby(operation).transform("first")
-        if (differs := (cells != "") & (cells != first)).any():
-            names = listed([first[differs].iloc[0], cells[differs].iloc[0]])
-            table.warn(f"{reading}, although {shown(heading)} differs ({names}). {remedy}.", differs)
-            return
-    if table.is_settled("step"):
-        table.note("Rows of one step are alternative machines.")
-    else:
-        table.warn(f"{reading}. {remedy}; to confirm, {columns_flag('step', step)}.", is_merged)
-
-
-def warn_of_missing_work(table: OrderTable, is_zero: np.ndarray) -> None:
-    """Warn of the waiting operations without work that are marked in ``is_zero`` (O,)."""
+def _warn_of_missing_work(table: OrderTable, is_zero: np.ndarray) -> None:
     if is_zero.any():
         factors = " or ".join(shown(table.headings[role]) for role in ("time", "quantity") if role in table)
         count = table.cells.index[is_zero].nunique()
@@ -85,18 +121,3 @@ def warn_of_missing_work(table: OrderTable, is_zero: np.ndarray) -> None:
             f"{columns_flag('time')}HEADING for the planned time.",
             is_zero,
         )
-
-
-def describe_weights(table: OrderTable, weights: pd.Series) -> None:
-    """Say what the ``weights`` (O,) do, as a warning if they may be masses."""
-    heading = table.headings["weight"]
-    meaning = f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first."
-    ratio = weights.max() / weights[weights > 0.0].min()
-    is_clear = "weight" in dict(table.options.columns) or re.search("(?i)tardiness|priority", heading)
-    if not is_clear and ratio > (_MAX_WEIGHT_RATIO if table.is_settled("weight") else 1):
-        table.warn(
-            f"{meaning} If it is a mass, pass {columns_flag('weight')}; to confirm, "
-            f"{columns_flag('weight', heading)}."
-        )
-    else:
-        table.note(meaning)

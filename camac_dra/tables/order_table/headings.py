@@ -75,13 +75,17 @@ _USUAL = {
 ROLES = tuple(_USUAL)
 # Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
 _SUGGESTIONS = (
+    ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
     ("", r"start\w*|ends?|finish\w*|complete\w*|done|scrap\w*|reject\w*|dates?|due|deadline|release\w*"),
     ("", r"arriv\w*|created|stamp|zone|lead|rate|costs?|price|per (h|hr|hour|day|shift|week)"),
-    ("places", r"capacity|places|slots|parallel|(number|num|no) (of )?machines|machine (count|qty|quantity)"),
+    (
+        "places",
+        r"capacit\w+|places|slots|parallel|(number|num|no) (of )?machines|machine (count|qty|quantity)",
+    ),
     ("setup", r"set ?ups?|change ?overs?|rüst\w*"),
     ("quantity", r"qty|quantit\w+|\w*menge|anzahl"),
-    ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?"),
-    ("quantity", r"pieces|pcs|units|parts|count|amount|stück\w*|(lot|batch|order) size"),
+    ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
+    ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
     ("", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
     ("step", r"operations?|oper|op|task|activity|process|descr?\w*|text|vorgang\w*|arbeitsgang|bezeichnung"),
     ("step", _PRODUCT),
@@ -256,6 +260,7 @@ def _words(heading: str) -> list[str]:
     """Split a heading into lower-case words. Numbers count too, since "Machine 2" is not "Machine"."""
     text = re.sub(CAPITAL, " ", plain_heading(heading)).casefold()
     text = re.sub(f"/ ?(?={_PIECE})", " per ", text)
+    text = re.sub(f"^{_PIECE} ?/", r"\1 per ", text)  # a rate, as in "Unit/hour", is no time
     text = re.sub(r"h+\]?:m+(in)?(:ss)?", "h", text)
     return re.findall(r"[^\W_]+", re.sub(r"m+(in)?:s+(ec)?", "min", text))
 

@@ -12,12 +12,7 @@ import pandas as pd
 
 from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
-from camac_dra.tables.order_table.guesses import (
-    describe_weights,
-    warn_of_missing_work,
-    warn_of_progress,
-    warn_of_rival_columns,
-)
+from camac_dra.tables.order_table.guesses import describe_weights, warn_of_guesses
 from camac_dra.tables.order_table.headings import MOMENTS, columns_flag, is_per_piece, is_total, listed
 from camac_dra.tables.order_table.lists import expand_lists
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK
@@ -85,9 +80,7 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
         rows["best_known"] = _best_known(table, rows["instance"])
     rows = add_machine_state(table, rows, machines, unavailable_until)
     if not table.options.plain:
-        warn_of_missing_work(table, (rows["time"] == 0.0).to_numpy() & ~running)
-        warn_of_rival_columns(table)
-        warn_of_progress(table)
+        warn_of_guesses(table, (rows["time"] == 0.0).to_numpy() & ~running)
     if "places" in table:
         rows = seat_running(rows.assign(places=read_places(table, rows)), running)
         rows = expand_places(add_running(table, rows, order, source))
