@@ -3,7 +3,7 @@
 All features are ratios on a roughly logarithmic scale, so one policy serves shops of any size and unit. Their
 factors and offsets bring them to about -2 to 2. `survey` defines urgency.
 
-Axes: B environments, X features.
+Axes: B environments, Q bids of a round, X features.
 """
 
 from __future__ import annotations
@@ -68,6 +68,17 @@ class _Scales(NamedTuple):
     best_rate: float
 
 
+class _Rivalry(NamedTuple):
+    """The sums (Q,) over each bid's rivals, and the thresholds (Q,) that decide which of them count."""
+
+    max_slack: np.ndarray
+    ahead: np.ndarray  # the work of those with less slack
+    family: np.ndarray  # `NO_FAMILY` if the bid has no set-up to share
+    min_rate: np.ndarray
+    batch_urgency: np.ndarray  # of the bid and its relatives with a higher rate
+    batch_time: np.ndarray
+
+
 def describe_round(world: World, num_agents: int) -> np.ndarray:
     """Return the features (B, num_agents, X) of the current round's bids, and zeros for spare agents."""
     features = np.zeros((len(world["clock"]), num_agents, len(FEATURES)), np.float32)
@@ -77,22 +88,26 @@ def describe_round(world: World, num_agents: int) -> np.ndarray:
 
 @compiled
 def _describe_rounds(floor: Floor, book: Book, rows: Any) -> None:
+    table = np.empty((6, rows.shape[1]))
+    rivalry = _Rivalry(table[0], table[1], table[2], table[3], table[4], table[5])
     for env in range(len(rows)):
         if book.auction[env].num_bids:
-            _describe_round(floor, book, env, rows)
+            _describe_round(floor, book, env, rows, rivalry)
 
 
 @inlined
-def _describe_round(floor: Floor, book: Book, env: int, rows: Any) -> None:
+def _describe_round(floor: Floor, book: Book, env: int, rows: Any, rivalry: _Rivalry) -> None:
     scales = _scales(book, env)
-    for agent, index in enumerate(round_of(book.auction[env], rows.shape[1])):
+    seated = round_of(book.auction[env], rows.shape[1])
+    _sum_rivals(rivalry, floor, book, env, seated)
+    for agent, index in enumerate(seated):
         row, bid = rows[env, agent, 0], book.bids[env, index]
         _describe_machine(row, book, env, scales)
         if bid.order == RESERVE:
             row.reserve = 2.0
         else:
             _describe_order(row, floor, env, bid, scales)
-            _describe_rivalry(row, floor, book, env, bid, scales)
+            _describe_rivalry(row, rivalry, agent, bid, scales)
             _describe_route(row, floor, book, env, bid, scales)
             _describe_choice(row, book, env, bid, scales)
 
@@ -151,22 +166,42 @@ def _describe_order(row: Any, floor: Floor, env: int, bid: Any, scales: _Scales)
 
 
 @inlined
-def _describe_rivalry(row: Any, floor: Floor, book: Book, env: int, bid: Any, scales: _Scales) -> None:
+def _sum_rivals(rivalry: _Rivalry, floor: Floor, book: Book, env: int, seated: range) -> None:
+    """Fill in the ``rivalry`` of the orders among the ``seated`` bids.
+
+    This compares all pairs of bids, so the inner loops run over plain arrays, in SIMD instructions. Sorted
+    prefix sums would round differently, and could change a plan.
+    """
+    max_slack, ahead, family, min_rate, batch_urgency, batch_time = rivalry
+    rivals = book.bids[env, : book.auction[env].num_orders]
+    bids = rivals[seated.start : seated.stop]
+    for agent, bid in enumerate(bids):
+        max_slack[agent] = bid.slack - TINY * book.auction[env].unit
+        ahead[agent] = 0.0
+        family[agent] = bid.family if floor.options[env, bid.option].setup > 0.0 else NO_FAMILY
+        min_rate[agent] = _BATCH_RATE * _rate(bid)
+        batch_urgency[agent], batch_time[agent] = bid.urgency, bid.arrival + bid.duration
+    for index, rival in enumerate(rivals):
+        option = floor.options[env, rival.option]
+        slack, work = rival.slack, rival.duration * option.share
+        for agent in range(len(bids)):
+            ahead[agent] += work if slack < max_slack[agent] else 0.0
+        if rival.family == NO_FAMILY:
+            continue
+        own_family, rate, urgency, time = rival.family, _rate(rival), rival.urgency, option.time
+        for agent in range(len(bids)):
+            joins = (family[agent] == own_family) & (rate > min_rate[agent]) & (seated.start + agent != index)
+            batch_urgency[agent] += urgency if joins else 0.0
+            batch_time[agent] += time if joins else 0.0
+
+
+@inlined
+def _describe_rivalry(row: Any, rivalry: _Rivalry, agent: int, bid: Any, scales: _Scales) -> None:
     """Set the features that compare the order with the other bidders."""
     rate = _rate(bid)
-    shares_setup = bid.family != NO_FAMILY and floor.options[env, bid.option].setup > 0.0
-    ahead = 0.0
-    batch_urgency, batch_time = bid.urgency, bid.arrival + bid.duration
-    for rival in book.bids[env, : book.auction[env].num_orders]:
-        option = floor.options[env, rival.option]
-        ahead += (rival.slack < bid.slack - TINY * scales.unit) * rival.duration * option.share
-        is_relative = shares_setup and rival.family == bid.family and rival.order != bid.order
-        if is_relative and _rate(rival) > _BATCH_RATE * rate:
-            batch_urgency += rival.urgency
-            batch_time += option.time
-    row.turn_slack = _signed_log((bid.slack - ahead) / scales.time) / 1.5
+    row.turn_slack = _signed_log((bid.slack - rivalry.ahead[agent]) / scales.time) / 1.5
     row.rate = _log(rate / scales.best_rate + 0.005) + 1.0
-    row.family_rate = 2.0 * _log(batch_urgency / batch_time / rate)
+    row.family_rate = 2.0 * _log(rivalry.batch_urgency[agent] / rivalry.batch_time[agent] / rate)
 
 
 @inlined
