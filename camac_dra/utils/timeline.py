@@ -8,7 +8,8 @@ from __future__ import annotations
 
 from bisect import bisect
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, date, datetime, timedelta, tzinfo
+from functools import cached_property
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
@@ -57,6 +58,15 @@ class Timeline:
     unit: float  # the length of the unit of time, in seconds
     zone: Zone | None = None  # the reader gives a name, since cached shops are written as JSON
     calendar: Calendar | None = None  # None if machines work around the clock
+
+    @cached_property
+    def due_dates(self) -> dict[tuple[str, str, float], date]:
+        """The table's due dates for display, by instance (or ``""``), order and time. The reader adds them.
+
+        Each is a day, or a local ``datetime``. `dates` cannot recover them, since all of a break has one
+        time. They are not a field, which the JSON of every cached shop would repeat.
+        """
+        return {}
 
     @property
     def has_breaks(self) -> bool:

@@ -23,16 +23,22 @@ class StageProgress:
     def __init__(self, stages: int = 1) -> None:
         self.stages = stages
         self._stages_started = 0
+        self._stage_share = 0.0
         self._title = ""
 
     def begin(self, title: str) -> None:
         """Enter the next stage."""
+        self._stage_share = 0.0
         self._stages_started += 1
         self._title = title
 
+    def advance(self, share: float) -> None:
+        """Record the share of the current stage that is done, from 0 to 1."""
+        self._stage_share = share
+
     def line(self, seconds: float) -> str:
         """Return a line of text that shows the progress bar, the elapsed time and the current stage."""
-        share = min(max(self._stages_started - 1, 0) / self.stages, 1.0)
+        share = min((max(self._stages_started - 1, 0) + self._stage_share) / self.stages, 1.0)
         bar = ("#" * round(_BAR * share)).ljust(_BAR, "-")
         return f"[{bar}] {100.0 * share:3.0f} %  {seconds:.0f} s  {self._title}"
 

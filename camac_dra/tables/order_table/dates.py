@@ -115,6 +115,8 @@ def read_dates(
         is_day = _is_day(texts["due"])
         _note_due_dates(table, clock["due"], is_day)
         dates["due"] = np.where(is_day, parsed["day_end"].reindex(texts["due"]), dates["due"])
+        local = np.where(is_day, clock["due"], clock_times(dates["due"], zone))
+        _keep_due_dates(table, timeline, dates["due"], local, is_day)
     if "release" in dates and (dates["release"] < start).any():
         table.note("Orders that were released before time 0 may start at once.")
     if "unavailable_until" in dates and _is_day(texts["unavailable_until"]).any():
@@ -172,6 +174,17 @@ def _note_due_dates(table: OrderTable, clock: np.ndarray, is_day: np.ndarray) ->
         table.note("A due date without a time of day means the end of that day.")
     elif not np.nansum(clock % timestamps.DAY):
         table.note("All due dates are at 00:00, the start of their day. For its end, leave out the time.")
+
+
+def _keep_due_dates(
+    table: OrderTable, timeline: Timeline, moments: np.ndarray, clock: np.ndarray, is_day: np.ndarray
+) -> None:
+    """Fill in `Timeline.due_dates`, given the rows' due instants (O,) and the ``clock`` times to show."""
+    instances = table.cells["instance"] if "instance" in table else [""] * len(clock)
+    keys = zip(instances, table.cells["order"], timeline.times_at(moments).tolist(), strict=True)
+    for key, due, is_whole_day in zip(keys, clock.astype("datetime64[s]").tolist(), is_day, strict=True):
+        if due is not None:
+            timeline.due_dates.setdefault(key, due.date() if is_whole_day else due)
 
 
 def _refuse_old_dates(table: OrderTable, clock: dict[str, np.ndarray], present: float) -> None:

@@ -2,12 +2,13 @@
 
 import subprocess
 import sys
+from html import unescape
 from pathlib import Path
 
 import numpy as np
 import pytest
 
-from camac_dra.apps.shop.scheduling import Plan
+from camac_dra.apps.shop.scheduling import Plan, schedule_orders
 from camac_dra.run import main
 from camac_dra.utils.shop import Schedule, Shop
 from tests.recipes import Recipe
@@ -95,6 +96,28 @@ def test_a_bad_header_is_refused_without_torch_and_a_plan_needs_no_ray():
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=250)
     assert done.returncode == 0, done.stderr
     assert "the header must contain" in done.stderr
+
+
+def test_a_warning_is_shown_once_and_beside_the_verdict():
+    Path("orders.csv").write_text("order,machine,time,due\na,saw,5,1\n")
+    screen = command("schedule", "orders.csv", "--output", "plan.csv", "--effort", 0)
+    plan = schedule_orders("orders.csv", effort=0)
+    (warning,) = plan.warnings
+    assert warning in plan.notes
+    assert warning in plan.summary()
+    page = unescape(Path("plan.html").read_text("utf-8"))
+    assert screen.count(warning) == page.count(warning) == 1
+    assert screen.index("Result:") < screen.index(f"WARNING: {warning}")
+    assert page.index("</h1>") < page.index(f"Warning:</strong> {warning}") < page.index("</header>")
+
+
+def test_the_screen_lists_the_busiest_machines_and_the_page_all():
+    rows = "".join(f"o{number},m{number},{30 * number}\n" for number in range(1, 71))
+    Path("orders.csv").write_text(f"order,machine,minutes\n{rows}")
+    screen = command("schedule", "orders.csv", "--output", "plan.csv", "--effort", 0)
+    assert "Machines: The work totals 1,242.50 h. 35.00 h m70 34.50 h m69" in screen
+    assert "25.50 h m51 These are the busiest of 70 machines." in screen
+    assert Path("plan.html").read_text("utf-8").count("<bdi>") == 70
 
 
 def test_columns_that_cannot_be_followed_are_explained(capsys):

@@ -128,13 +128,36 @@ def test_a_due_date_beyond_the_calendar_is_shown_as_a_number():
     assert "Order due: 1,000,000,000 h" in page_of(timeline=FRIDAY, due=np.array([5.5, 12.0, 1e9]))
 
 
+def test_an_end_at_midnight_belongs_to_the_day_before():
+    timeline = Timeline(pd.Timestamp("2025-03-03 22:00").timestamp(), 3600.0)
+    rows = texts(page_of(timeline=timeline, due=np.array([26.0, 26.0, 2.0])), "tbody")[0]
+    assert rows.startswith(
+        "c 1 Mon 3 Mar 2025, 23:00 Mon 3 Mar 2025, 24:00 ash Mon 3 Mar 2025, 24:00 a 2 Tue 4 Mar 2025, 00:00"
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "total", "unit"),
+    [
+        ({}, "19 h, not counting 2 h of set-ups", " h"),
+        ({"unit": 60.0, "time": 60 * SHOP.time, "setup": None}, "19 h", " h"),
+        ({"unit": None, "setup": None}, "19 in the table's unit of time", ""),
+    ],
+)
+def test_the_work_per_machine_is_in_hours_if_the_unit_is_known(fields, total, unit):
+    page = page_of(**fields)
+    assert texts(page, "h2")[0].replace(" ,", ",") == f"The work totals {total}"
+    loads = [("saw", f"15{unit}"), ("mill", f"4{unit}"), ("oven", f"0{unit}")]
+    assert re.findall(r"<bdi>(.*?)</bdi> <b[^>]*>(.*?)</b>", page) == loads
+
+
 def test_every_name_stays_text():
     name = '"><script>&lt;\x00\ud800'
     names = (name, f"{name}2", f"{name}3")
     shop = replace(
         SHOP, orders=names, machines=names, families=names, steps=names, step=np.array([0, 1, 0, 0])
     )
-    page = plan_page(Schedule(shop, SPANS), name, [name], [name])
+    page = plan_page(Schedule(shop, SPANS), name, [name], [name], [name])
     assert b"<script" not in page.encode()
     assert "\x00" not in page
     assert "default-src 'none'" in page

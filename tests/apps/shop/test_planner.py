@@ -1,5 +1,7 @@
 """`schedule_orders`: feasible plans that repeat, and that no rule or search from a rule beats."""
 
+import re
+import sys
 from dataclasses import replace
 from datetime import date, datetime
 
@@ -7,12 +9,14 @@ import numpy as np
 import pandas as pd
 import pytest
 
+from camac_dra.apps.planning.progress import StageProgress
 from camac_dra.apps.shop.scheduling import planner, schedule_orders
-from camac_dra.apps.shop.scheduling.checkpoint import load_agents
+from camac_dra.apps.shop.scheduling.checkpoint import agents_of, load_agents
 from camac_dra.apps.shop.scheduling.passes import Agents, agent_passes
 from camac_dra.apps.shop.scheduling.search import cost, improved
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.scenarios.job_shop.order_book.random_shops import random_order_book
-from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError, TraceError
 from camac_dra.utils.shop import Schedule
@@ -111,6 +115,30 @@ def test_a_last_step_without_time_ends_with_the_shift_in_the_zone_of_now():
     assert "2 Apr 2024" not in plan.page()
 
 
+@pytest.mark.parametrize(
+    "calendar",
+    [{}, {"hours": "Mon-Fri 06:00-14:00", "holidays": "2025-03-05"}, {"hours": "Mon-Fri 22:00-06:00"}],
+)
+def test_the_page_shows_the_tables_own_due_dates(calendar):
+    shown = {
+        "2025-03-03": "Mon 3 Mar 2025",
+        "2025-03-05": "Wed 5 Mar 2025",
+        "2025-03-08": "Sat 8 Mar 2025",
+        "2025-03-09": "Sun 9 Mar 2025",
+        "2025-03-30": "Sun 30 Mar 2025",  # the clocks go forward
+        "2025-03-04 00:00": "Tue 4 Mar 2025, 00:00",
+        "2025-03-04 05:00": "Tue 4 Mar 2025, 05:00",
+        "2025-03-06T23:30Z": "Fri 7 Mar 2025, 00:30",
+    }
+    orders = pd.DataFrame({"order": range(len(shown)), "machine": "saw", "hours": 1, "due": list(shown)})
+    other = orders.assign(instance="north", due=orders["due"].to_numpy()[::-1])
+    for table, instance in ((orders, None), (pd.concat([other, orders.assign(instance="south")]), "south")):
+        options = {"now": "2025-03-03T06:00", "time_zone": "Europe/Berlin", **calendar}
+        page = schedule_orders(table, effort=0, instance=instance, **options).page()
+        tooltips = re.findall(r'label="Order (\d+),[^"]*Order due: (.*)', page)
+        assert [due for _, due in sorted(tooltips)] == list(shown.values())
+
+
 def test_a_running_operations_time_is_for_all_pieces():
     orders = pd.DataFrame({"order": "a", "machine": ["saw", "mill"], "time": [7, 2], "quantity": [10, None]})
     assert schedule_orders(orders.assign(running=[1, 0]), effort=0).table()["end"].tolist() == [7, 27]
@@ -177,6 +205,51 @@ def test_a_runs_calendar_is_not_dropped_silently(monkeypatch, caplog):
     monkeypatch.setattr("camac_dra.apps.shop.scheduling.checkpoint.load_agents", lambda *_, **__: agents)
     schedule_orders(mid_shift(0), effort=0)
     assert "is read without the stored --hours 'Tue 06:00-07:00'. Pass again" in caplog.text
+
+
+@pytest.fixture
+def subclass_run(monkeypatch):
+    """Return a function that passes a run's agents off as trained on a subclass with these members."""
+
+    def agents(checkpoint, **members):
+        policy = load_policy(checkpoint)
+        subclass = type("Mine", (dynamics_class(policy.config.environment),), members)
+        monkeypatch.setattr(sys.modules[__name__], "Mine", subclass, raising=False)
+        policy.config = policy.config.with_value("environment.dynamics.kind", f"{__name__}.Mine")
+        return agents_of(policy, checkpoint)
+
+    return agents
+
+
+@pytest.mark.parametrize("checkpoint", [SHIPPED, JOB_SHOP])
+def test_a_subclass_plans_like_its_base_and_no_override_is_ignored_silently(checkpoint, subclass_run):
+    shop = schedule_orders(mid_shift(0, plain=True), effort=0).schedule.shop
+    built_in = planner.make_plan(shop, load_agents(checkpoint), 0.0)
+    extended = planner.make_plan(shop, subclass_run(checkpoint, figures=lambda self, world: {}), 0.0)
+    np.testing.assert_array_equal(extended.from_agents.spans, built_in.from_agents.spans)
+    assert extended.warnings == built_in.warnings
+    own_rules = planner.make_plan(shop, subclass_run(checkpoint, heuristics=()), 0.0)
+    assert "Mine overrides heuristics, which has no effect here" in " ".join(own_rules.warnings)
+    for name in ("features", "offer", "settle"):
+        with pytest.raises(CapabilityError, match=f"Mine overrides {name}, but"):
+            subclass_run(checkpoint, **{name: lambda *_: None})
+
+
+@pytest.mark.parametrize("checkpoint", [SHIPPED, JOB_SHOP])
+def test_progress_grows_within_and_across_the_batches_of_passes(checkpoint, monkeypatch):
+    shop = schedule_orders(mid_shift(0, plain=True, num_orders=12), effort=0).schedule.shop
+    monkeypatch.setattr(planner, "_MAX_BATCH_CELLS", 1)
+    agents, bar, percents = load_agents(checkpoint), StageProgress(2), []
+
+    def scores(features):
+        percents.append(int(bar.line(0).split()[1]))
+        return agents.scores(features)
+
+    planner.make_plan(shop, replace(agents, scores=scores), 2 / 64, bar=bar)
+    assert percents == sorted(percents)
+    assert len(set(percents)) > 10
+    assert 25 < percents[-1] <= 50
+    assert "50 %  0 s  The search" in bar.line(0)
 
 
 def test_tabu_search_improves_a_plain_shop_to_its_optimum():

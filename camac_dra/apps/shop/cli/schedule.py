@@ -3,13 +3,20 @@
 from __future__ import annotations
 
 import argparse
-from typing import Any
+import os
+import sys
+from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.options import TRUST
 from camac_dra.cli.order_flags import ORDER_FLAGS, order_flags
 from camac_dra.cli.output import print_sentences
 from camac_dra.cli.session import local_path
 from camac_dra.utils.command_line import Command, check_no_settings, option, output_option, path_option
+
+if TYPE_CHECKING:
+    from camac_dra.utils.shop import Schedule
+
+_MAX_MACHINES = 20  # on the screen
 
 OPTIONS = {
     "orders": path_option(
@@ -41,19 +48,35 @@ def _schedule(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     check_no_settings(args, overrides)
     check_schedule_path(args.output, [args.orders], option="--output", chart=PAGE_SUFFIX)
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # torch's idle threads sleep instead of spinning
     plan = schedule_orders(
         args.orders,
         checkpoint=None if args.checkpoint is None else local_path(args.checkpoint),
         effort=args.effort,
         instance=args.instance,
         trust=args.trust,
+        progress=sys.stderr,
         **order_flags(args, needs_data=False),
     )
-    print_sentences("Orders:", plan.notes)
-    print_sentences("Result:", [plan.lateness(), *plan.summary()])
+    print_sentences("Orders:", plan.routine_notes)
+    print_sentences("Machines:", _workload_lines(plan.schedule))
+    print_sentences("Result:", [plan.lateness(), *plan.findings()])
+    for warning in plan.warnings:
+        print_sentences("WARNING:", [warning])
     page = plan.write(args.output)
     print(f"Plan:        {args.output}\nGantt chart: {page}")
     return 0
+
+
+def _workload_lines(schedule: Schedule) -> list[str]:
+    from camac_dra.apps.shop.page.workload import workload
+
+    total, loads = workload(schedule)
+    width = len(loads[0].amount)
+    lines = [f"{total}.", *(f"{load.amount:>{width}}  {load.machine}" for load in loads[:_MAX_MACHINES])]
+    if len(loads) > _MAX_MACHINES:
+        lines.append(f"These are the busiest of {len(loads):,} machines. The page lists all.")
+    return lines
 
 
 COMMAND = Command(

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from camac_dra.apps.shop.page.plan_axis import DateAxis, NumberAxis
+from camac_dra.apps.shop.page.workload import workload
 from camac_dra.utils.reporting.page.labels import distinct_labels, order_colour, printable, text_width
 from camac_dra.utils.reporting.page.rendering import template_environment
 from camac_dra.utils.shop import NO_FAMILY, Schedule, Shop
@@ -63,11 +64,17 @@ class _Machine:
     unavailable_width: float  # in percent of the axis
 
 
-def plan_page(schedule: Schedule, title: str, summary: Sequence[str], notes: Sequence[str] = ()) -> str:
+def plan_page(
+    schedule: Schedule,
+    title: str,
+    summary: Sequence[str],
+    notes: Sequence[str] = (),
+    warnings: Sequence[str] = (),
+) -> str:
     """Return a self-contained HTML page, whose size is linear in the number of operations.
 
-    The ``title`` stands above the heading, the sentences of the ``summary`` below it, and the ``notes`` on
-    the table come last. All text is escaped.
+    The ``title`` stands above the heading, the ``warnings`` and then the ``summary`` below it, and the
+    ``notes`` on the table come last. All text is escaped.
     """
     shop = schedule.shop
     axis = time_axis(schedule)
@@ -76,6 +83,7 @@ def plan_page(schedule: Schedule, title: str, summary: Sequence[str], notes: Seq
     operations = _operations(schedule, axis, orders)
     machines = _machines(schedule, axis, operations)
     ticks = axis.ticks()
+    total_work, loads = workload(schedule)
     return (
         template_environment(__package__)
         .get_template("plan.html")
@@ -83,6 +91,9 @@ def plan_page(schedule: Schedule, title: str, summary: Sequence[str], notes: Seq
             title=printable(title),
             summary=[printable(sentence) for sentence in summary],
             notes=[printable(note) for note in notes],
+            warnings=[printable(warning) for warning in warnings],
+            total_work=total_work,
+            loads=loads,
             num_orders=len(orders),
             num_due_dates=shop.num_due_dates,
             late=[orders[index] for index in np.argsort(-lateness, kind="stable") if lateness[index]],
@@ -128,7 +139,7 @@ def _orders(schedule: Schedule, axis: NumberAxis) -> list[_Order]:
             name=printable(name),
             label=labels[name],
             colour=order_colour(index),
-            due=dues[index],
+            due=axis.stated_due(shop.name, name, due[index]) or dues[index],
             end=ends[index],
             lateness=axis.duration(lateness) if lateness else "",
             weight="" if shop.weight is None else f"{shop.weight[index]:,g}",

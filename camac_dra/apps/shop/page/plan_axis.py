@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from datetime import date, datetime, timedelta
 
 import numpy as np
 
@@ -16,9 +16,6 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.reporting.page.labels import text_width
 from camac_dra.utils.shop_times import rounded_times
 from camac_dra.utils.timeline import DAY, Timeline, clock_times, instants
-
-if TYPE_CHECKING:
-    import pandas as pd
 
 _UNITS = {1.0: "s", 60.0: "min", 3600.0: "h", 86_400.0: "d"}  # by their length in seconds
 _TICK_GAP = 84  # pixels; the least distance between two labels
@@ -52,6 +49,10 @@ class NumberAxis:
         """Return a text for each of the finite ``times`` (T,). For ``ends``, see `Timeline.dates`."""
         decimals = max(3, 2 - math.floor(math.log10(self.typical)))
         return [self._number(time, decimals) for time in rounded_times(times).tolist()]
+
+    def stated_due(self, instance: str, order: str, time: float) -> str:
+        """Return the text of an order's due date as its table states it, or an empty text."""
+        return ""
 
     def duration(self, time: float) -> str:
         """Return the text of a positive duration, which never shows as zero."""
@@ -90,7 +91,15 @@ class DateAxis(NumberAxis):
             dates = self.timeline.dates(times, ends=ends)
         except TraceError:
             return super().texts(times)
-        return _date_texts(dates, " %Y, %H:%M:%S" if self._has_seconds else " %Y, %H:%M")
+        return [self._text(moment, is_end=ends) for moment in dates.tz_localize(None).to_pydatetime()]
+
+    def stated_due(self, instance: str, order: str, time: float) -> str:
+        """Return the table's own day, with its time of day if it has one; see `Timeline.due_dates`."""
+        stated = self.timeline.due_dates
+        due = stated.get((instance, order, time)) or stated.get(("", order, time))
+        if isinstance(due, datetime):
+            return self._text(due, is_end=False)
+        return "" if due is None else _date_text(due, " %Y")
 
     def duration(self, time: float) -> str:
         """Return a positive duration in hours and minutes, with seconds only where they matter."""
@@ -119,8 +128,8 @@ class DateAxis(NumberAxis):
             if all(abs(time - other) >= gap for other in times[max(index - 1, 0) : index + 1]):
                 times.insert(index, time)
         dates = self.timeline.dates(np.array(times))
-        labels = _date_texts(dates, "\n%H:%M:%S" if step < 60 else "\n%H:%M" if step < _WEEK else "\n%Y")
-        return list(zip(times, labels, strict=True))
+        suffix = "\n%H:%M:%S" if step < 60 else "\n%H:%M" if step < _WEEK else "\n%Y"
+        return [(time, _date_text(moment, suffix)) for time, moment in zip(times, dates, strict=True)]
 
     def breaks(self) -> np.ndarray:
         """Return the times (T,) of the breaks, or none if they are too dense to draw."""
@@ -136,6 +145,13 @@ class DateAxis(NumberAxis):
     def _has_seconds(self) -> bool:
         return self.typical * self.timeline.unit < _SHORT_OPERATION
 
+    def _text(self, moment: datetime, *, is_end: bool) -> str:
+        """Return a local date and time. An end at midnight belongs to the day before, as 24:00."""
+        seconds = ":%S" if self._has_seconds else ""
+        if is_end and moment.time() == datetime.min.time():
+            return _date_text(moment - timedelta(days=1), f" %Y, 24:00{seconds}")
+        return _date_text(moment, f" %Y, %H:%M{seconds}")
+
     def _instants(self) -> np.ndarray:
         """Return the Unix times (2,) of the beginning and the end of the axis."""
         (first,) = self.timeline.dates(np.array([self.first]))
@@ -150,6 +166,6 @@ class DateAxis(NumberAxis):
         return self.timeline.times_at(instants(clock, self.timeline.zone))
 
 
-def _date_texts(dates: pd.DatetimeIndex, suffix: str) -> list[str]:
-    """Return texts like ``Mon 4 Mar``, followed by the format ``suffix``."""
-    return [f"{date:%a} {date.day} {date:%b{suffix}}" for date in dates.tz_localize(None).to_pydatetime()]
+def _date_text(day: date, suffix: str) -> str:
+    """Return a text like ``Mon 4 Mar``, followed by the format ``suffix``."""
+    return f"{day:%a} {day.day} {day:%b{suffix}}"

@@ -6,6 +6,7 @@ import numpy as np
 import torch
 
 from camac_dra.apps.shop.scheduling.passes import Agents
+from camac_dra.apps.shop.scheduling.subclasses import check_subclass
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.boards import board_model_of
 from camac_dra.models.checkpoints import find_checkpoint
@@ -21,6 +22,7 @@ def load_agents(checkpoint: StrPath, *, trust: bool = False) -> Agents:
 
     Raises:
         CheckpointError: the checkpoint is unreadable or untrusted, or its agents do not bid for machines.
+        CapabilityError: see `check_subclass`.
     """
     return agents_of(load_policy(find_checkpoint(checkpoint, prefer_best=True), trust=trust), checkpoint)
 
@@ -31,7 +33,7 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
     problem = None if policy.config is None else policy.config.environment.held_out()
     if (
         problem is None
-        or problem.dynamics.kind not in ("job_shop", "order_book")
+        or problem.dynamics.built_in_kind not in ("job_shop", "order_book")
         or problem.observation_type != "field"
         or not isinstance(actor.head, ScoreHead)
     ):
@@ -50,5 +52,6 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
             raise CheckpointError(f"{checkpoint}: the agents' bids are not finite")
         return result
 
-    is_plain = problem.dynamics.kind == "job_shop"
-    return Agents(scores, is_plain, tuple(policy.caveats), problem.dynamics.options, policy.has_boards)
+    is_plain = problem.dynamics.built_in_kind == "job_shop"
+    caveats = (*policy.caveats, *check_subclass(problem))
+    return Agents(scores, is_plain, caveats, problem.dynamics.options, policy.has_boards)

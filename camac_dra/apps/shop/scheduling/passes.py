@@ -64,16 +64,24 @@ def rule_pass(shop: Shop, rule: Rule) -> Schedule:
     return schedule_of(world, 0, shop)
 
 
-def agent_passes(shop: Shop, agents: Agents, noise: np.ndarray, rng: np.random.Generator) -> list[Schedule]:
+def agent_passes(
+    shop: Shop,
+    agents: Agents,
+    noise: np.ndarray,
+    rng: np.random.Generator,
+    report: Callable[[float], None] = lambda share: None,
+) -> list[Schedule]:
     """Play a batch of passes, in which the scores get Gumbel noise of the scales ``noise`` (B,).
 
     Plain agents play the shop without its releases and set-ups, so only their sequences are of use.
+    Before each auction, ``report`` gets the share of the operations that have started.
 
     Raises:
         CapabilityError: plain agents would have to choose between machines.
     """
 
-    def bids(features: np.ndarray, bidding: np.ndarray) -> np.ndarray:
+    def bids(world: World, features: np.ndarray, bidding: np.ndarray) -> np.ndarray:
+        report(world["begun"].sum() / world["length"].sum())
         values = np.full(bidding.shape, -np.inf)
         passes = np.nonzero(bidding)[0]
         scores = agents.scores(features)[bidding] if agents.talk else agents.scores(features[bidding])
@@ -93,7 +101,7 @@ def _play_order_book(shop: Shop, count: int, bids: Callable[..., np.ndarray]) ->
     num_bids = book.auction["num_bids"]  # (B,)
     while width := num_bids.max():  # every auction takes one round
         bidders = np.arange(width)
-        values = bids(describe_round(world, width), bidders < num_bids[:, None])
+        values = bids(world, describe_round(world, width), bidders < num_bids[:, None])
         settle_rounds(floor, book, bidders == values.argmax(axis=1)[:, None], is_planned=False)
     return world
 
@@ -110,7 +118,7 @@ def _play_job_shop(
     size = len(shop.orders), len(shop.machines)
     world = plain_auctions.open_shops([plain] * count, [shop.time] * count, 0.0, *size)
     while (bidding := world["bidding"]).any():
-        values = bids(describe(plain_auctions.view_of(world), bidding), bidding)
+        values = bids(world, describe(plain_auctions.view_of(world), bidding), bidding)
         world = plain_auctions.run_to_next_auction(world, _highest_bidders(world, values), min_bidders=2)
     return world
 

@@ -4,22 +4,25 @@ from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from datetime import date
 from functools import partial
 from pathlib import Path
+from typing import TextIO
 from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd
 
+from camac_dra.apps.planning.progress import Screen, StageProgress
 from camac_dra.apps.shop.scheduling.passes import Agents, agent_passes, rule_pass, rules_for
 from camac_dra.apps.shop.scheduling.plan import Plan
 from camac_dra.apps.shop.scheduling.search import cost, improved, retimed
 from camac_dra.environment.scenarios.job_shop.order_file import (
     READING_OPTIONS,
     reading_notes,
+    reading_warnings,
     warn_of_dropped_options,
 )
 from camac_dra.tables.order_table.options import ReadOptions
@@ -53,6 +56,7 @@ def schedule_orders(
     holidays: str | date | Iterable[str | date] | None = None,
     time_zone: str | None = None,
     trust: bool = False,
+    progress: TextIO | None = None,
 ) -> Plan:
     """Return one plan for the remaining work of a shop, as the ``schedule`` command does.
 
@@ -71,6 +75,7 @@ def schedule_orders(
         holidays: days without shifts, or ranges such as ``2024-12-24..2024-12-31``.
         time_zone: that of the hours and of local dates, such as ``Europe/Berlin``; by default of ``now``.
         trust: whether to import code that the checkpoint names.
+        progress: a stream such as ``sys.stderr``, which gets a progress bar if planning takes seconds.
 
     Raises:
         TraceError: the table is malformed or too large, or an option does not fit it.
@@ -103,14 +108,22 @@ def schedule_orders(
 
     agents = load_agents(DEFAULT_CHECKPOINT if checkpoint is None else checkpoint, trust=trust)
     warn_of_dropped_options(source, agents.options, options.given(READING_OPTIONS))
-    plan = make_plan(shop, agents, float(effort))
+    with Screen(progress=progress).working(stages=2) as bar:
+        plan = make_plan(shop, agents, float(effort), bar=bar)
     inputs = () if isinstance(orders, pd.DataFrame) else (os.path.abspath(orders),)
-    return replace(plan, notes=reading_notes(replace(table, shops=(shop,)), source), inputs=inputs)
+    table = replace(table, shops=(shop,))
+    notes, warnings = reading_notes(table, source), reading_warnings(table)
+    return replace(plan, notes=notes, table_warnings=warnings, inputs=inputs)
 
 
-def make_plan(shop: Shop, agents: Agents, effort: float, seed: int = 0) -> Plan:
+def make_plan(
+    shop: Shop, agents: Agents, effort: float, seed: int = 0, *, bar: StageProgress | None = None
+) -> Plan:
     """Return the plan of `schedule_orders` for a shop that has been read. Each search uses a core."""
-    agents_start = min(best_passes(shop, agents, effort, seed), key=cost)
+    bar = bar or StageProgress()
+    bar.begin("The agents play their passes")
+    agents_start = min(best_passes(shop, agents, effort, seed, bar.advance), key=cost)
+    bar.begin("The search improves the best passes")
     agents_search = in_thread(partial(improved, agents_start, effort, seed))
     rules = {name: rule_pass(shop, rule) for name, rule in rules_for(shop).items()}
     rule_search = in_thread(partial(improved, min(rules.values(), key=cost), effort, seed))
@@ -119,15 +132,26 @@ def make_plan(shop: Shop, agents: Agents, effort: float, seed: int = 0) -> Plan:
     return Plan(rules, rule_search.result(), agents_search.result(), caveats=caveats)
 
 
-def best_passes(shop: Shop, agents: Agents, effort: float, seed: int) -> Iterator[Schedule]:
-    """Yield the best pass of each batch. The first pass has no noise, and the last that of training."""
+def best_passes(
+    shop: Shop, agents: Agents, effort: float, seed: int, report: Callable[[float], None] = lambda share: None
+) -> Iterator[Schedule]:
+    """Yield the best pass of each batch, and ``report`` the share of all passes that is done.
+
+    The first pass has no noise, and the last that of training.
+    """
     visits = len(shop.first_option) * len(shop.time)
     count = max(math.ceil(effort * min(_PASSES, _MAX_VISITS / visits)), 1)
     cells = len(shop.orders) * max(shop.position.max() + 1, len(shop.machines))
     batch_size = np.clip(_MAX_BATCH_CELLS // cells, 1, _PASSES)
     rng = np.random.default_rng(seed)
-    for noise in np.array_split(np.linspace(0.0, 1.0, count), math.ceil(count / batch_size)):
-        yield min(map(retimed, agent_passes(shop, agents, noise, rng)), key=cost)
+    batches = np.array_split(np.linspace(0.0, 1.0, count), math.ceil(count / batch_size))
+
+    def report_batch(index: int, share: float) -> None:
+        report((index + share) / len(batches))
+
+    for index, noise in enumerate(batches):
+        passes = agent_passes(shop, agents, noise, rng, partial(report_batch, index))
+        yield min(map(retimed, passes), key=cost)
 
 
 def _zone_name(now: object) -> str | None:
