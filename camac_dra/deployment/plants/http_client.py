@@ -49,6 +49,7 @@ class _Request:
     headers: dict[str, str]
     deadline: float
     on_line: Callable[[bytes], None] | None
+    on_status: Callable[[int], None] | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +115,7 @@ class HttpClient:
         content_type: str = "application/json",
         on_line: Callable[[bytes], None] | None = None,
         headers: Mapping[str, str] | None = None,
+        on_status: Callable[[int], None] | None = None,
     ) -> HttpResponse:
         """Send an idempotent request and return the response, even if it has an error status.
 
@@ -127,6 +129,7 @@ class HttpClient:
         Args:
             on_line: called with each line of a 200 response as it arrives; the returned body is then empty.
             headers: further headers, which may hold credentials.
+            on_status: called with the status of each response, before its body is read.
 
         Raises:
             PlantError: no complete response arrived within `TIMEOUT` seconds, or the response is larger
@@ -140,7 +143,7 @@ class HttpClient:
         if not (values.isascii() and values.isprintable()):  # http.client would quote them in its error
             raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
         data = None if body is None else json.dumps(body).encode()
-        request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, on_line)
+        request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, on_line, on_status)
         # `RETRY` is applied here because urlopen would sleep past the deadline, drain bodies of any size,
         # and forget Retry-After between requests.
         retry = RETRY
@@ -194,6 +197,8 @@ class HttpClient:
         """Send one request and read its response. Then close the connection or return it to the pool."""
         url = self._display_url(request.path)
         with attempt, contextlib.closing(self._urlopen(request)) as response:
+            if request.on_status is not None:
+                request.on_status(response.status)
             if request.on_line is not None and response.status == 200:
                 stream = io.BufferedReader(_ResponseStream(response))
                 for line in iter(partial(stream.readline, MAX_RESPONSE_BYTES), b""):

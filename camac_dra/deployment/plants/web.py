@@ -27,13 +27,13 @@ from camac_dra.utils.errors import PlantError, did_you_mean
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
-def request_json(client: HttpClient, method: str, path: str, body: Any = None) -> Any:
+def request_json(client: HttpClient, method: str, path: str, body: Any = None, **options: Any) -> Any:
     """Send a request with PLANT_TOKEN, and return the parsed response body if the method is GET.
 
-    Raise `PlantError` if the response's status is not 2xx.
+    Raise `PlantError` if the response's status is not 2xx. The ``options`` are those of `HttpClient.request`.
     """
     with closing(client):  # an open connection would block a single-threaded service
-        response = client.request(method, path, body, plant_token())
+        response = client.request(method, path, body, plant_token(), **options)
     if not 200 <= response.status < 300:
         hint = ". Check PLANT_TOKEN" if response.status in (401, 403) else ""
         raise PlantError(f"{response.url}: the request failed with {response.status} {response.reason}{hint}")

@@ -289,12 +289,12 @@ def test_a_shop_with_cancellations_stops_and_a_foreman_gets_done():
 
 @slow
 def test_a_malformed_state_starts_nothing_until_it_recovers():
-    good, bad = document(row("A")), document(row("A"), row("B", time="soon"))
-    shop = ScriptedShop(good, bad, document(row("B", time="soon")), good)
+    good, bad = document(row("A")), document(row("A"), now="soon")
+    shop = ScriptedShop(good, bad, bad, good)
     deployed = deploy_shop(shop, ShopRequest(rule="edd", interval=0.0, steps=3))
     assert shop.received == [[{"order": "A", "step": 10, "machine": "saw"}]]
     ((problem, count),) = deployed.problems.items()
-    assert ("row at index 1" in problem, count, deployed.summary.malformed_states) == (True, 2, 2)
+    assert ("now must be" in problem, count, deployed.summary.malformed_states) == (True, 2, 2)
 
 
 @slow
@@ -307,7 +307,7 @@ def test_starts_that_fail_are_decided_anew_and_a_lasting_failure_ends_the_run(fo
     shop = Deaf(document(row("A")), document(row("B")))
     with loop(shop, folder=folder) as deployment:
         deployment.run(2)
-        assert [starts[0]["order"] for starts in shop.received] == ["A", "B"]
+        assert [start["order"] for starts in shop.received for start in starts] == ["A", "B"]
         assert [entry["sent"] for entry in logged(folder)] == ["False", "False"]
         deployment._failing_since -= deployment.options.outage
         with pytest.raises(PlantError, match=r"accepted no starts.*no route"):
@@ -385,7 +385,7 @@ def test_the_command_logs_its_advice_and_sends_it_unless_in_shadow_mode(folder, 
 
 class MalformedShop(ScriptedShop):
     def state(self):
-        return document(row("A"), row("B", time=None))
+        return document({"machine": "saw"}, row("B", time=None))
 
 
 class MuteShop:

@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from camac_dra.apps.shop.running_shop.deployment import ShopDeployment
+from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import RunningShop, open_shop
 from camac_dra.apps.shop.running_shop.report import ShopDeployed
-from camac_dra.apps.shop.running_shop.state import read_state
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.connection import describe_plant
 from camac_dra.deployment.runtime.deploy import Request, join_cluster, load_agents
@@ -34,6 +34,7 @@ from camac_dra.utils.errors import (
     ConfigurationError,
     FleetError,
     PlantError,
+    TraceError,
     check_integer,
     check_number,
     check_one_of,
@@ -112,11 +113,11 @@ def deploy_shop(
     """Dispatch a shop until ``request.steps`` decisions are made, ``stop()`` is true, or a signal arrives.
 
     ``shop`` may also be a value of ``--plant``. ``config`` defaults to the checkpoint's. If the shop fails
-    for good after its first state, the error is the result's ``failure``.
+    for good after its first state, or never accepts a start, the error is the result's ``failure``.
 
     Raises:
         ConfigurationError: the agents are not those of an order book, or the shop cannot be read.
-        TraceError: the shop's first state is malformed.
+        TraceError: the shop's first state is malformed as a whole, or in all of its orders.
         FleetError: the agents do not start.
     """
     request = request or ShopRequest()
@@ -128,7 +129,10 @@ def deploy_shop(
     problem = fit_run_to_data(config.with_value("environment.dynamics.options", {}))  # without a run's files
     policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
     plant = open_shop(shop) if isinstance(shop, str) else shop
-    notes = read_state(_first_state(plant), request.reading).notes
+    first = PartialState(_first_state(plant), request.reading)
+    if first.orders and first.state.shop is None:
+        raise TraceError(next(iter(first.orders.values())))
+    notes = first.state.notes
     for note in (
         *notes,
         describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),
@@ -163,6 +167,7 @@ def deploy_shop(
         )
         try:
             deployment.run(steps or sys.maxsize, lambda: bool(signal or stop()))
+            deployment.check_success()
         except (PlantError, FleetError) as error:
             failure = error
         summary = deployment.summary()

@@ -23,9 +23,11 @@ import ray
 
 from camac_dra.apps.shop.running_shop.dispatcher import Auction, Dispatcher
 from camac_dra.apps.shop.running_shop.host import BidderHost, Bidders
+from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import RunningShop
 from camac_dra.apps.shop.running_shop.report import ShopSummary
-from camac_dra.apps.shop.running_shop.state import Operation, ShopState, read_state
+from camac_dra.apps.shop.running_shop.state import Operation, ShopState, name_of, read_state
+from camac_dra.apps.shop.running_shop.watch import Watch, describe
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, LATE, NOT_FINITE
 from camac_dra.deployment.runtime.host import BatchPolicy
@@ -45,6 +47,9 @@ COLUMNS = ("time", "decision", "now", "advice", "order", "step", "machine", "dec
 UNOPPOSED = "unopposed"
 _NUMBER = re.compile(r"-?[\d.]+")
 _MAX_NOTES = 100  # some quote a cell, so their number has no natural bound
+_MAX_WARNINGS = 10  # per decision; the others follow
+_REMINDER = 720  # decisions between two warnings of one subject: an hour at the default interval
+_RESEND_SECONDS = 5.0  # a rejected message's starts are sent singly for at most this long
 _BID_DIGITS = 9  # as in the mechanism highest_bid
 # Two orders and one machine: their auction loads the compiled code.
 _WARM_UP = {"now": 0, "orders": [{"order": name, "step": 1, "machine": "M", "time": 1} for name in "AB"]}
@@ -58,7 +63,8 @@ class _Decision:
 
     deadline: float  # monotonic; later auctions are left to the rule
     starts: list[Operation] = field(default_factory=list)
-    winners: dict[object, tuple[Operation | None, str]] = field(default_factory=dict)  # by machine; source
+    accepted: list[Operation] | None = None  # None if the shop acknowledged no message
+    winners: dict[str, tuple[Operation | None, str]] = field(default_factory=dict)  # by machine; source
     fallbacks: list[tuple[int, str]] = field(default_factory=list)  # the agent and the reason, per bid
     auctions: int = 0
 
@@ -68,8 +74,9 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
 
     Guarantees:
 
-    - Starts follow from the state that was just read, and are sent once. Ignored ones are decided anew.
-    - A malformed state is counted as a problem, and nothing is sent.
+    - Starts follow from the state that was just read, and ignored ones are decided anew.
+    - Whatever keeps work from starting is named and set aside (see `Watch`), and the rest goes on.
+    - A state that is malformed as a whole is counted as a problem, and nothing is sent.
     - A decision waits for the agents for at most the message timeout, over all of its auctions.
     - The order of a dead or late agent wins exactly if the rule prefers it to all other bidders.
     """
@@ -100,6 +107,10 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._shop = shop
         self._reading = reading
         self._dispatcher = Dispatcher()
+        self._watch = Watch()
+        self._warned: dict[str, int] = {}  # the decision of each subject's latest warning
+        self._warnings: Counter[str] = Counter()  # apart, so that they crowd out no error
+        self._unsent: list[Operation] = []  # in the latest decision
         self._plant_thread = PlantThread()
         self._plant_thread.stop = self._is_stopped
         self._cleanup.callback(self._plant_thread.close)
@@ -115,8 +126,8 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
 
     @property
     def problems(self) -> dict[str, int]:
-        """The number of times that each malformed state, or error of the shop or the agents, has occurred."""
-        return dict(self.fleet.problems + self._plant_thread.problems)
+        """The count of each warning, malformed state, and error of the shop or the agents."""
+        return dict(self.fleet.problems + self._plant_thread.problems + self._warnings)
 
     def step(self) -> list[Operation]:
         """Read the state, decide, and send the starts unless in shadow mode. Return the starts.
@@ -130,22 +141,26 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         document = self._plant_thread.call_with_retries(self._shop.state, self.options.outage)
         observed = time.monotonic()
         try:
-            state = read_state(document, self._reading)
+            readable = PartialState(document, self._reading)
         except TraceError as error:
             self._note_malformed(f"Nothing was started: {error}")
             self._count(_Decision(observed), time.monotonic() - observed, started)
             return []
         self._malformed = ""
-        self._announce(state.notes)
-        self._open_orders = state.num_orders
+        self._totals["malformed"] += bool(readable.reasons)
+        self._totals["readable"] += readable.state.shop is not None or not readable.reasons
+        self._announce(readable.state.notes)
+        self._open_orders = readable.state.num_orders + len(readable.orders)
+        state = self._watch.review(readable)
+        self._warn(self._watch.faults)
         decision = _Decision(time.monotonic() + self._timeout)
         decision.starts = self._dispatcher.decide(state, partial(self._choose, decision))
         latency = time.monotonic() - observed
-        is_sent = False
         try:
-            is_sent = not self.options.shadow and self._send(decision.starts)
+            if not self.options.shadow:
+                self._send(decision)
         finally:
-            self._write_log(state, decision, is_sent, latency)
+            self._write_log(state, decision, latency)
             self._count(decision, latency, started)
         return decision.starts
 
@@ -161,7 +176,28 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             auctions=self._totals["auctions"],
             malformed_states=self._totals["malformed"],
             open_orders=self._open_orders,
+            holdups=(
+                *self._watch.holdups(),
+                *(f"{describe(each)} was not accepted" for each in self._unsent),
+            ),
         )
+
+    def check_success(self) -> None:
+        """Raise `PlantError` if no state so far was readable, or if starts were sent and none accepted."""
+        if self._totals["malformed"] and not self._totals["readable"]:
+            raise PlantError("none of the shop's states could be read")
+        if self._totals["starts"] and not self._totals["accepted"] and not self.options.shadow:
+            raise PlantError(f"the shop accepted none of the {self._totals['starts']:,} advised starts")
+
+    def _warn(self, faults: dict[str, str]) -> None:
+        """Warn of each new subject, and now and then of those that last or recur."""
+        number = self._telemetry.decisions
+        self._warned = {subject: last for subject, last in self._warned.items() if number - last < _REMINDER}
+        for subject in [subject for subject in faults if subject not in self._warned][:_MAX_WARNINGS]:
+            self._warned[subject] = number
+            problem = f"{subject} {faults[subject]}"
+            count_problem(self._warnings, problem)
+            _log.warning("%s", problem[0].upper() + problem[1:])
 
     def _announce(self, notes: Iterable[str]) -> None:
         """Say each new kind of note on the reading of a state, such as that a column is ignored."""
@@ -189,7 +225,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             if (sources != AGENTS).any() and sources[choice := auction.choice_of()] != AGENTS:
                 winner = choice
             source = sources[winner]
-        decision.winners[auction.machine] = auction.bidders[winner], source
+        decision.winners[name_of(auction.machine)] = auction.bidders[winner], source
         return winner
 
     def _collect_bids(self, decision: _Decision, auction: Auction) -> tuple[np.ndarray, np.ndarray]:
@@ -217,22 +253,45 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         decision.fallbacks += zip(agents[missing].tolist(), sources[missing], strict=True)
         return bids, sources
 
-    def _send(self, starts: list[Operation]) -> bool:
-        """Send the starts, and return whether they were accepted. The next state replaces a retry."""
-        began, outage = time.monotonic(), self.options.outage
-        try:
-            self._plant_thread.call(partial(self._shop.start, [start.as_start() for start in starts]), outage)
-        except Exception as error:  # a user's shop may raise anything
+    def _send(self, decision: _Decision) -> None:
+        """Send the starts, and record which were accepted. The next state replaces a retry."""
+        began, outage, starts = time.monotonic(), self.options.outage, decision.starts
+        if (error := self._post(starts)) is None:
+            decision.accepted = starts
+        else:
             problem = f"{type(error).__name__}: {error}"
-            self._failing_since = self._failing_since or began
-            if time.monotonic() - self._failing_since >= outage:
-                raise PlantError(
-                    f"the shop accepted no starts for {outage:g} s. Last error: {problem}"
-                ) from error
             self._note_problem(f"The starts may not have arrived: {problem}")
-            return False
-        self._failing_since = None
-        return True
+            if starts:
+                decision.accepted = self._send_singly(starts, began + _RESEND_SECONDS)
+        self._unsent = [start for start in starts if start not in (decision.accepted or ())]
+        if decision.accepted is not None:
+            self._failing_since = None
+            self._totals["accepted"] += len(decision.accepted)
+            self._watch.expect(starts)
+            return
+        self._failing_since = self._failing_since or began
+        if time.monotonic() - self._failing_since >= outage:
+            raise PlantError(
+                f"the shop accepted no starts for {outage:g} s. Last error: {problem}"
+            ) from error
+
+    def _send_singly(self, starts: list[Operation], deadline: float) -> list[Operation] | None:
+        """Return the starts that are accepted on their own, or None if not even an empty message is."""
+
+        def is_accepted(message: list[Operation]) -> bool:
+            return time.monotonic() < deadline and self._post(message) is None
+
+        accepted = [start for start in starts if len(starts) > 1 and is_accepted([start])]
+        return accepted if accepted or is_accepted([]) else None
+
+    def _post(self, starts: list[Operation]) -> Exception | None:
+        """Send one message, and return its error, if any."""
+        message = [start.as_start() for start in starts]
+        try:
+            self._plant_thread.call(partial(self._shop.start, message), self.options.outage)
+        except Exception as error:  # noqa: BLE001 - a user's shop may raise anything
+            return error
+        return None
 
     def _count(self, decision: _Decision, latency: float, started: float) -> None:
         """Add a decision to the summary and the metrics. It ``started`` at this monotonic time."""
@@ -251,7 +310,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         }
         self._report_metrics(number, metrics)
 
-    def _write_log(self, state: ShopState, decision: _Decision, is_sent: bool, latency: float) -> None:
+    def _write_log(self, state: ShopState, decision: _Decision, latency: float) -> None:
         """Log a row for each start, and for each machine that was auctioned and stays idle."""
         if self._log_file is None:
             return
@@ -259,15 +318,15 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         winners = dict(decision.winners)
         rows: list[tuple[object, ...]] = []
         for start in decision.starts:
-            winner, source = winners.pop(start.machine, (None, UNOPPOSED))
-            rows.append(("start", *start, source if winner == start else UNOPPOSED))
+            winner, source = winners.pop(name_of(start.machine), (None, UNOPPOSED))
+            is_sent = start in (decision.accepted or ())
+            rows.append(("start", *start, source if winner == start else UNOPPOSED, is_sent))
         for machine, (winner, source) in winners.items():
-            rows.append(
-                ("idle", None, None, machine, source) if winner is None else ("wait", *winner, source)
-            )
+            advice = ("idle", None, None, machine) if winner is None else ("wait", *winner)
+            rows.append((*advice, source, decision.accepted is not None))
         text = io.StringIO()
         for row in rows:
-            cells = (*when, *row, is_sent, f"{latency:.4f}")
+            cells = (*when, *row, f"{latency:.4f}")
             csv.writer(text, lineterminator="\n").writerow(
                 escape_csv_cell(cell) if isinstance(cell, str) else cell for cell in cells
             )

@@ -5,7 +5,7 @@ Axes: O options, M machines, K bidders, X features.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from dataclasses import dataclass, field, replace
 from itertools import compress
 
@@ -24,6 +24,7 @@ from camac_dra.utils.shop import Shop
 
 _TOLERANCE = 1e-6  # in mean operation times
 _OVERDUE_FACTOR = 10.0  # on the longest operation
+_BY_OPTION = ("order", "machine", "time", "step", "setup", "family", "running")
 
 
 @dataclass(frozen=True)
@@ -72,7 +73,7 @@ class Dispatcher:
         shop, operations = state.shop, state.operations
         running = np.zeros(len(shop.time), bool) if shop.running is None else shop.running  # (O,)
         is_released = np.ones(len(shop.orders), bool) if shop.release is None else shop.release <= 0.0
-        is_waiting = (shop.position == 0) & ~running & is_released[shop.order]  # (O,)
+        is_waiting = state.is_waiting  # (O,)
         if not self._is_on_course(state, shop, running):
             self._declined = set()
         is_offered = is_waiting & np.array([each not in self._declined for each in operations])
@@ -134,6 +135,27 @@ class Dispatcher:
         self._last = state
 
 
+def without(state: ShopState, options: Set[Operation], machines: Set[str]) -> ShopState:
+    """Return a state in which some waiting options and some machines, given by name, cannot be chosen.
+
+    An order is left out if its next step has no other option. The machines stop for too long to wait for.
+    """
+    if (shop := state.shop) is None or not (options or machines):
+        return state
+    kept = np.array([each not in options for each in state.names])  # (O,)
+    has_option = np.isin(np.arange(len(shop.orders)), shop.order[kept & (shop.position == 0)])
+    if not has_option.any():
+        return ShopState(state.now)
+    if machines:
+        available = np.zeros(len(shop.machines)) if shop.available is None else shop.available
+        is_stopped = [machine in machines for machine in shop.machines]
+        shop = replace(shop, available=np.where(is_stopped, too_long(shop), available))
+    fields = {name: getattr(shop, name) for name in _BY_OPTION}
+    operations = list(compress(state.operations, kept & has_option[shop.order]))
+    shop = replace(shop, **{name: column[kept] for name, column in fields.items() if column is not None})
+    return replace(state, shop=shop.subset(shop.name, has_option), operations=operations)
+
+
 def _durations(shop: Shop) -> np.ndarray:
     """Return the time (O,) of each option with its set-up."""
     return shop.time if shop.setup is None else shop.time + shop.setup
@@ -153,8 +175,12 @@ def _with_overdue_estimates(shop: Shop) -> Shop:
     """Let a running operation with no time left last so long that no order or machine waits for it."""
     if shop.running is None:
         return shop
-    estimate = _OVERDUE_FACTOR * (_durations(shop).max() or 1.0)
-    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), estimate, shop.time))
+    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), too_long(shop), shop.time))
+
+
+def too_long(shop: Shop) -> float:
+    """Return a time for which no order or machine would wait."""
+    return _OVERDUE_FACTOR * (_durations(shop).max() or 1.0)
 
 
 def _settle(floor: Floor, book: Book, winner: int | None) -> None:

@@ -37,8 +37,13 @@ class WebShop:
         return request_json(self._client, "GET", "/state")
 
     def start(self, starts: list[dict[str, Any]]) -> None:
-        """Send ``{"starts": starts}`` by ``POST URL/starts``."""
-        request_json(self._client, "POST", "/starts", {"starts": starts})
+        """Send ``{"starts": starts}`` by ``POST URL/starts``. Any 2xx is a success, whatever its body."""
+        statuses: list[int] = []
+        try:
+            request_json(self._client, "POST", "/starts", {"starts": starts}, on_status=statuses.append)
+        except PlantError:
+            if not any(200 <= status < 300 for status in statuses):
+                raise
 
 
 def names_running_shop(plant: str) -> bool:

@@ -19,6 +19,7 @@ class ShopSummary(RuntimeSummary):
     auctions: int
     malformed_states: int
     open_orders: int  # in the last valid state
+    holdups: tuple[str, ...] = ()  # all that keeps work from starting at the end
 
 
 @dataclass(frozen=True)
@@ -36,7 +37,14 @@ class ShopDeployed(Deployed):
         }
         if summary.malformed_states:
             results["Malformed"] = f"{summary.malformed_states:,} of the states"
+        if summary.holdups:
+            results["Held up"] = "\n".join(summary.holdups)
         return runtime_lines(summary, results)
+
+    def problem_lines(self) -> list[str]:
+        """Return each problem with its count, except those that the summary lists as hold-ups."""
+        lines = zip(self.problems, super().problem_lines(), strict=True)
+        return [line for problem, line in lines if problem not in self.summary.holdups]
 
     def page(self, title: str, again: str, configuration: str) -> Page:
         """Return the deployment's HTML report; see `Deployed.page`."""
@@ -52,7 +60,7 @@ class ShopDeployed(Deployed):
             "Nothing was sent to the shop."
             if summary.shadow
             else "The log says which starts the shop acknowledged.",
-            self._cautions("bids"),
+            [*self._cautions("bids"), *(f"Held up: {holdup}" for holdup in summary.holdups)],
             [self._latency_fact(), (f"{summary.starts:,}", "starts advised")],
             sections,
         )

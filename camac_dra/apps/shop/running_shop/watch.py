@@ -1,0 +1,162 @@
+"""Follows a shop from state to state, to find what keeps work from starting and to dispatch around it.
+
+Orders, steps and machines go by their `Operation.names`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter, defaultdict
+from collections.abc import Collection
+from itertools import compress
+
+from camac_dra.apps.shop.running_shop.dispatcher import too_long, without
+from camac_dra.apps.shop.running_shop.odd_rows import PartialState
+from camac_dra.apps.shop.running_shop.state import Operation, ShopState
+from camac_dra.utils.schema.base import shown
+
+_ALLOWANCE = 1.5  # times the time first reported, until an operation or a stop is late
+# All of these count decisions.
+MAX_MISSES = 4  # of one start, before it is set aside
+UNCHANGED_PER_MISS = 5  # an unchanged state may be an old one, so it is weaker evidence
+FIRST_PAUSE, MAX_PAUSE = 5, 40  # until a start is tried again; the pause doubles
+MAX_STANDSTILL = 10  # of the state, or of a machine that should be free by now
+
+
+class Watch:
+    """Names the hold-ups of one shop. It has no I/O, and its memory covers only the open orders.
+
+    Attributes:
+        faults: what is wrong in the latest state, by subject. A subject stays the same while its fault lasts.
+    """
+
+    def __init__(self) -> None:
+        self.faults: dict[str, str] = {}
+        self._state = ShopState(math.nan)
+        self._clock = 0.0  # working time since the first state
+        self._unchanged = 0
+        self._advised: set[Operation] = set()  # in the last decision
+        self._misses: Counter[Operation] = Counter()  # in decisions on an unchanged state
+        self._pauses: dict[Operation, int] = {}  # the length of the latest pause
+        self._paused: Counter[Operation] = Counter()  # what is left of it
+        self._ends: dict[Operation, float] = {}  # of the operations that run or were advised
+        self._promises: dict[
+            tuple[str, str], tuple[float, int]
+        ] = {}  # by machine and task: end, decisions late
+        self._queues: dict[str, list[str]] = {}  # the orders that wait for a machine that is out of use
+
+    def review(self, partial: PartialState) -> ShopState:
+        """Take the next state, and return the part of it that can be dispatched."""
+        state = partial.state
+        self.faults = {subject: f"is set aside: {reason}" for subject, reason in partial.reasons.items()}
+        self._follow_clock(state)
+        self._state = state
+        hidden = self._find_hidden(partial.hides_work)
+        stops = _stops(state)
+        blocked = partial.machines | self._find_overdue(stops) | {operation.machine for operation in hidden}
+        waiting = dict.fromkeys(compress(state.names, state.is_waiting))
+        self._follow_starts(waiting, {*blocked, *stops, *(operation.machine for operation in state.running)})
+        self._note_queues(waiting, blocked, stops)
+        orders = {operation.order for operation in hidden}
+        paused = {operation for operation in waiting if self._paused[operation] or operation.order in orders}
+        return without(state, paused, blocked)
+
+    def expect(self, starts: Collection[Operation]) -> None:
+        """Take the starts that reached the shop, whether it accepted or rejected them."""
+        self._advised = {start.names() for start in starts}
+        self._ends |= {start: self._clock + self._state.times[start] for start in self._advised}
+
+    def holdups(self) -> list[str]:
+        """Name all that is set aside or at a standstill, the starts not made, and the orders that wait."""
+        missed = [f"{describe(start)} has not started" for start in self._misses if start not in self._pauses]
+        queues = [
+            f"machine {shown(machine)} is out of use, and is wanted by {', '.join(map(shown, orders))}"
+            for machine, orders in self._queues.items()
+        ]
+        return [*(f"{subject} {fault}" for subject, fault in self.faults.items()), *missed, *queues]
+
+    def _follow_clock(self, state: ShopState) -> None:
+        last = self._state
+        elapsed = state.time_since(last)
+        if elapsed < 0.0:
+            self.faults["the shop's clock"] = f"went back from {last.now} to {state.now}"
+        elif elapsed > 0.0:
+            self._clock += elapsed
+        is_same = (state.now, state.times, state.running) == (last.now, last.times, last.running)
+        self._unchanged = self._unchanged + 1 if is_same else 0
+        if self._unchanged >= MAX_STANDSTILL:
+            self.faults["the shop's state"] = f"has stopped changing, and its clock stands at {state.now}"
+
+    def _find_hidden(self, hides_work: bool) -> set[Operation]:
+        """Return the operations that have vanished before their end, and so may be in an unreadable row."""
+        state = self._state
+        hidden = {
+            operation: end
+            for operation, end in self._ends.items()
+            if hides_work and end > self._clock and operation not in state.times
+        }
+        for operation in hidden:
+            self.faults[describe(operation)] = "may still be running, so both are set aside"
+        self._ends = hidden | {operation: self._clock + state.times[operation] for operation in state.running}
+        return set(hidden)
+
+    def _find_overdue(self, stops: dict[str, float]) -> set[str]:
+        """Return the machines that are busy or stopped for far longer than was first reported."""
+        state = self._state
+        tasks = {(machine, "its stop"): left for machine, left in stops.items()}
+        for each in state.running:
+            if each.machine not in stops:
+                tasks[each.machine, f"step {each.step} of order {shown(each.order)}"] = state.times[each]
+        promises, overdue = {}, set()
+        for (machine, task), left in tasks.items():
+            end, late = self._promises.get((machine, task), (self._clock + _ALLOWANCE * left, 0))
+            late += self._clock >= end
+            promises[machine, task] = end, late
+            if late >= MAX_STANDSTILL:
+                overdue.add(machine)
+                self.faults.setdefault(f"machine {shown(machine)}", f"is overdue: {task} should have ended")
+        self._promises = promises
+        return overdue
+
+    def _note_queues(
+        self, waiting: Collection[Operation], blocked: set[str], stops: dict[str, float]
+    ) -> None:
+        self._queues = defaultdict(list)
+        for operation in waiting:
+            if operation.machine in blocked or operation.machine in stops:
+                self._queues[operation.machine].append(operation.order)
+        for machine in self._queues:
+            if self._state.shop is not None and stops.get(machine, 0.0) > too_long(self._state.shop):
+                self.faults.setdefault(f"machine {shown(machine)}", "has a long stop, and orders wait for it")
+
+    def _follow_starts(self, waiting: Collection[Operation], unavailable: set[str]) -> None:
+        """Count the advised starts that are still possible, and pause those that were missed too often."""
+        possible = {operation for operation in waiting if operation.machine not in unavailable}
+        missed = sorted(self._advised & possible)
+        self._advised = set()
+        self._misses = Counter({start: count for start, count in self._misses.items() if start in possible})
+        self._pauses = {start: pause for start, pause in self._pauses.items() if start in waiting}
+        # While a machine tries one start, the others' pauses stand still. So every order gets its turn.
+        trying = {start.machine for start in missed}
+        self._paused -= Counter(start for start in self._paused if start.machine not in trying)
+        for start in missed:
+            self._misses[start] += 1 if self._unchanged else UNCHANGED_PER_MISS
+            if self._misses[start] >= MAX_MISSES * UNCHANGED_PER_MISS:
+                del self._misses[start]
+                pause = min(2 * self._pauses[start], MAX_PAUSE) if start in self._pauses else FIRST_PAUSE
+                self._paused[start] = self._pauses[start] = pause
+        for start in self._pauses:
+            self.faults[describe(start)] = "is set aside and retried later, since the shop does not start it"
+
+
+def describe(operation: Operation) -> str:
+    """Name an operation for a message."""
+    order, step, machine = operation.names()
+    return f"step {step} of order {shown(order)} on machine {shown(machine)}"
+
+
+def _stops(state: ShopState) -> dict[str, float]:
+    """Return the time until each stopped machine is back."""
+    if (shop := state.shop) is None or shop.available is None:
+        return {}
+    return {name: left for name, left in zip(shop.machines, shop.available.tolist(), strict=True) if left}
