@@ -55,8 +55,13 @@ def work(orders):
         ("Job,Operation,Machine,Minutes\nA,Cut,saw,5\nA,Cut,laser,7", "Operation", 5, 12),
         ("Job,Machine,Total Time in Mins,Expected Time Required (In Mins)\nA,a,35,120", "Expected", 35, 120),
         ("order,machine,time,Remaining hours\nA,a,8,2", "Remaining hours", 8, 2),
+        ("Job,Machine,Time,Planned\nA,a,2,8", "Planned", 2, 8),
         ("order,machine,time,duration\nA,a,8,2", "duration", 8, 2),
         ("Job,Machine,Run time,Planned Qty\nA,a,3,400", "Planned Qty", 3, 1200),
+        ("order,step,machine,time,line\nA,1,welder,480,1\nA,1,sewing,45,2", "step", 480, 525),
+        ("Job,Machine,Run time,Start Qty\nA,a,3,\uff14", "Start Qty", 3, 12),
+        ("Job,Machine,Run time,Qty in UoM\nA,a,3,400", "Qty in UoM", 3, 1200),
+        ("Job,Machine,Minutes,Start-up time\nA,a,3,1h 30m", "Start-up", 3, 93),
         ("Job,Machine,Run time,Losmenge\nA,a,3,400", "Losmenge", 3, 1200),
         ("Job,Machine,Run time,No. of units\nA,a,3,400", "No. of units", 3, 1200),
         ("Job,Machine,Cycle time,Qty,Open Qty\nA,a,3,400,100", "Open Qty", 1200, 300),
@@ -73,7 +78,7 @@ def test_a_warning_offers_both_readings(text, column, guessed, other):
     assert (work(confirmed), confirmed.warnings) == (guessed, ())
 
 
-@pytest.mark.parametrize("heading", ["Operation", "Op description", "Item"])
+@pytest.mark.parametrize("heading", ["Operation", "Op description", "Item", "Notes"])
 @pytest.mark.parametrize("flags", [(), ("step=step",)])
 def test_different_work_under_one_step_number_is_named(heading, flags):
     text = f"order,step,{heading},machine,time\nA,1,Cut,a,1\nA,2,Weld,b,480\nA,2,Sew,c,45\nB,1,Cut,a|b,1"
@@ -91,9 +96,19 @@ def test_different_work_under_one_step_number_is_named(heading, flags):
         ("Job,Machine,Cycle time\nA,a,1", "No quantity is read.*--columns quantity=HEADING"),
         ("Job,Machine,Time,Weight,Due\nA,a,1,4,9\nB,a,1,2,9", "'Weight' is the cost.*--columns weight=;"),
         ("order,machine,time,weight,due\nA,a,1,2400,9\nB,a,1,0.4,9", "If it is a mass"),
+        ("order,machine,time,weight,due\nA,a,1,12.5,9\nB,a,1,8,9", "If it is a mass"),
+        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "'Ship by' are ignored, so no order can be late"),
+        ("Job,Machine,Time,Basic finish date\nA,a,1,12.03.2027", "--columns due='Basic finish date'"),
+        ("Job,Machine,Time,Material available\nA,a,1,3/12/27", "--columns release='Material available'"),
+        ("Job,Machine,Cycle time,Qty,Cavities\nA,a,1,8,4", "'Cavities' suggests a time for several pieces"),
+        ("Job,Machine,Time,Oven positions\nA,a,1,3", "--columns places='Oven positions'"),
+        ("Job,Machine,Time,Capacity,Slots\nA,a,1,5,3", "'Capacity', 'Slots' are ignored"),
+        ("order,machine,hours,setup\nA,a,1,30", "'setup' are read as hours"),
+        ("order,machine,time,places\nA,a|b,1,3\nB,b,1,", "'places' is ignored.*one machine, not a list"),
+        ("Job,Machine,Time\nA,a,1\n\u3003,b,2", "Line 3: .*continues the order above it"),
         ("order,machine,time,% Complete\nA,a,1,50", "planned in full, whatever '% Complete' says"),
         ("order,machine,time,running,Status\nA,a,1,no,done", "'Status' says.*--columns running=running"),
-        ("order,machine,hours,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' is ignored"),
+        ("order,machine,time,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' is ignored"),
         ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "'Predecessors' is ignored"),
         ("Job,Machine,Run hours,Setup\nA,a,1,30", "'Setup' are read as hours. To settle it"),
         ("Job,Machine,Duration\nA,a,1:30", r"hours and minutes. To settle it, add \(hh:mm\)"),
@@ -112,7 +127,7 @@ def test_a_doubtful_reading_is_a_warning(text, pattern):
     "text",
     [
         (ROOT / "examples" / "orders.csv").read_text(),
-        "order,step,machine,time,Machine description\nA,1,a,1,old\nA,1,b,2,new",
+        "order,step,machine,time\nA,1,a,1\nA,1,b,2",
         "order,step,Operation,machine,time\nA,1,Cut,a,1\nA,1,Cut,b,2\nA,1,,c,2\nA,2,Weld,d,1",
         "Job,Machine,Minutes,Start time,End time,Cost per hour,Lead time,Actual time\nA,a,5,8:00,8:05,40,3,",
         "Job,Machine,Total hours,Planned Qty\nA,a,5,400",
@@ -157,7 +172,7 @@ def test_the_notes_of_a_run_end_with_the_warnings():
 )
 def test_hours_on_a_12_hour_clock_are_a_warning(hours, by_day):
     warnings = read("order,machine,hours\nA,a,1", now="2024-03-04", hours=hours).warnings
-    assert [re.search("works at night.*write (.*).$", each)[1] for each in warnings] == by_day
+    assert [re.search("works at night.*write (.*);", each)[1] for each in warnings] == by_day
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -197,6 +212,7 @@ def test_full_width_steps_sort_among_others_and_keep_their_spelling():
         ("order,step,machine,time\n,10,a,1\nA,20,b,2", {}, "line 2: order must not be empty"),
         ("order,step,machine,time\nA,20,a,1\n,10,b,2", {}, "line 3: order .* where the steps begin again"),
         ("order,step,machine,time\nA,10,a,1\n,20,b,2", {"live": True}, "line 3: order must not be empty"),
+        ("order,machine,time\nA,a,1\n,Total,1", {}, "line 3: order must not be empty"),
         ("Order,Product,Quantity,Due\nA,P1,5,9", {}, "second table, join .*Routes in a second table"),
         ("Product,Step,Machine,Time\nP1,1,a,5", {}, "second table"),
         ("order,machine,Unit/hour,Qty\nA,a,50,100", {}, "must contain time"),
@@ -211,20 +227,21 @@ def test_a_refusal_names_its_cause(text, options, message):
 def test_the_manuals_recipe_joins_orders_and_routes():
     manual = (ROOT / "docs" / "orders.md").read_text()
     recipe = re.search(r"### Routes in a second table.*?```python\n(.*?)```", manual, re.DOTALL)[1]
-    orders = "order,product,quantity,due\n007,01,10,90\n007,02,5,90\n8,01,1,60\n"
+    orders = "order,product,quantity,due\n007,01,10,90\n007,02,5,90\n007,02,1,99\n8,01,1,60\n"
     Path("orders.csv").write_text(orders)
     Path("routes.csv").write_text("product,step,machine,minutes per piece\n01,2,b,3\n01,1,a,2\n02,1,b,4\n")
     exec(recipe, {})
     joined = read_orders("operations.csv", ReadOptions())
     assert joined.warnings == ()
     assert routes(joined.shops[0]) == {
-        "007 01": [{"a": 20}, {"b": 30}],
-        "007 02": [{"b": 20}],
-        "8 01": [{"a": 2}, {"b": 3}],
+        "007/1": [{"a": 20}, {"b": 30}],
+        "007/2": [{"b": 20}],
+        "007/3": [{"b": 4}],
+        "8/1": [{"a": 2}, {"b": 3}],
     }
     Path("orders.csv").write_text(orders + "9,03,1,60\n")
     exec(recipe, {})
-    with pytest.raises(TraceError, match="line 7: machine must not be empty"):
+    with pytest.raises(TraceError, match="line 8: machine must not be empty"):
         read_orders("operations.csv", ReadOptions())
 
 

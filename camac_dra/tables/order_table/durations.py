@@ -73,7 +73,7 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
             meaning = f"The numbers in {shown(table.headings[role])} are read as {names}."
-            if role == "setup" and is_bare.any() and np.isfinite(of_times) and not table.is_settled(role):
+            if role == "setup" and is_bare.any() and np.isfinite(of_times):
                 table.warn(f"{meaning} To settle it, add a unit to the heading, as in 'Setup (min)'.")
             else:
                 table.note(meaning)

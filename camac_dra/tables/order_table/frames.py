@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Set
+from collections.abc import Sequence, Set
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -21,6 +21,17 @@ from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular import decimals
 
 _LARGEST_INTEGER = 1e18  # larger floats keep their exponent
+
+
+class RowsError(TraceError):
+    """Some rows of a live table break one rule. ``reasons`` has a message for each, by index."""
+
+    def __init__(self, reasons: dict[int, str]) -> None:
+        super().__init__(reasons)
+        self.reasons = reasons
+
+    def __str__(self) -> str:
+        return next(iter(self.reasons.values()))
 
 
 class FrameTable(OrderTable):
@@ -56,6 +67,27 @@ class FrameTable(OrderTable):
         zones = (str(kind.tz) for kind in dated if isinstance(kind, pd.DatetimeTZDtype))
         if options.time_zone is None and not options.plain:
             self.options = replace(options, time_zone=next(filter(parse_zone, zones), None))
+
+    def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
+        """See `Trace.refuse`. A live table raises `RowsError`, with all rows that are ``wrong`` (J,)."""
+        if np.any(wrong):
+            self._reject_cells(self.cells[column], wrong, column, rule, known)
+
+    def _reject_cells(
+        self, cells: pd.Series, wrong: Any, column: str, rule: str, known: Sequence[str] = ()
+    ) -> None:
+        try:
+            super()._reject_cells(cells, wrong, column, rule, known)
+        except TraceError as error:
+            if not self.options.live:
+                raise
+            (first, _), *others = cells[np.asarray(wrong)].items()
+            reasons = {self._index[first]: str(error)}
+            brief = f"{self._label(column)} {rule.partition(' (')[0]}"  # an example fits only the first row
+            for line, cell in others:
+                reason = f"{self.path}, {self._line_name(line)}: {brief}, got {shown(cell)}."
+                reasons.setdefault(self._index[line], reason)
+            raise RowsError(reasons) from None
 
     def _line_name(self, line: int) -> str:
         if not self._index.is_unique:

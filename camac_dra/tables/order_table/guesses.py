@@ -11,14 +11,17 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.order_table.headings import columns_flag, is_total, listed, seconds_in
-from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.tables.order_table.table import OrderTable, narrowed
 from camac_dra.utils.schema.base import shown
 
-_AMOUNT = r"[0-9.,: ]*[1-9][0-9.,: ]*[A-Za-z]*"  # a number or a duration above 0
-_MAX_WEIGHT_RATIO = 100  # masses and prices differ by more, and priorities hardly ever
+_AMOUNT = r"[0-9.,: ]*[1-9]"  # the beginning of a number or a duration above 0
+_PRIORITIES = range(11)  # other weights are more often masses
 _MAX_ZERO_SHARE = 0.05  # of the rows; a few steps, such as sign-offs, take no time
 _PROGRESS = r"(?i)status|^state$|progress|started|finished|complete|\bdone\b|produced"
+_DATE = r"[0-9]{1,4}[-/. ][A-Za-z0-9]{1,9}[-/. ][0-9]{2,4}|[A-Za-z]{3} [0-9]{1,2}, [0-9]{4}"
 _PRECEDENCE = r"(?i)predecessor|successor|precedence|depends|dependenc|vorgänger"
+_SEVERAL_PIECES = r"(?i)cavit|base ?(qty|quantity)|basismenge|(per|/) ?10+\b"
+_WITHOUT_DATE = {"due": "no order can be late", "release": "every order may start at once"}
 _WITHOUT = {
     "setup": "no set-up is planned",
     "quantity": "each time is for a whole order",
@@ -31,9 +34,13 @@ def warn_of_guesses(table: OrderTable, is_zero: np.ndarray) -> None:
     _warn_of_rival_columns(table)
     _warn_of_missing_work(table, is_zero)
     _warn_of_unread_units(table)
+    _warn_of_unread_dates(table)
     _warn_of_progress(table)
-    if headings := [heading for heading in table.unused_headings() if re.search(_PRECEDENCE, heading)]:
+    unused = table.unused_headings()
+    if headings := [heading for heading in unused if re.search(_PRECEDENCE, heading)]:
         table.warn(f"{listed(headings)} is ignored: an operation waits only for its order's earlier steps.")
+    if headings := [each for each in (table.headings["time"], *unused) if re.search(_SEVERAL_PIECES, each)]:
+        table.warn(f"{listed(headings)} suggests a time for several pieces. Divide it by their number first.")
 
 
 def warn_of_merged_rows(table: OrderTable, operation: np.ndarray, is_merged: np.ndarray) -> None:
@@ -41,13 +48,15 @@ def warn_of_merged_rows(table: OrderTable, operation: np.ndarray, is_merged: np.
     step = table.headings["step"]
     reading = f"rows with the same {shown(step)} are alternative machines, so only one is planned"
     remedy = f"To plan every row, from top to bottom, pass {columns_flag('step')}"
-    for heading, cells in table.rival_cells("step").items():
+    rivals = table.rival_cells("step")
+    for heading, cells in rivals.items():
         first = cells.mask(cells == "").groupby(operation).transform("first")
         if (differs := (cells != "") & (cells != first)).any():
             names = listed([first[differs].iloc[0], cells[differs].iloc[0]])
             table.warn(f"{reading}, although {shown(heading)} differs ({names}). {remedy}.", differs)
             return
-    if table.is_settled("step"):
+    is_all_read = rivals.keys() >= set(table.unused_headings())
+    if "step" in dict(table.options.columns) or (step == "step" and is_all_read):
         table.note("Rows of one step are alternative machines.")
     else:
         table.warn(f"{reading}. {remedy}; to confirm, {columns_flag('step', step)}.", is_merged)
@@ -57,9 +66,9 @@ def describe_weights(table: OrderTable, weights: pd.Series) -> None:
     """Say what the ``weights`` (O,) do, as a warning if they may be masses."""
     heading = table.headings["weight"]
     meaning = f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first."
-    ratio = weights.max() / weights[weights > 0.0].min()
     is_clear = "weight" in dict(table.options.columns) or re.search("(?i)tardiness|priority", heading)
-    if not is_clear and ratio > (_MAX_WEIGHT_RATIO if table.is_settled("weight") else 1):
+    is_usual = table.is_settled("weight") and weights.dropna().isin(_PRIORITIES).all()
+    if not (is_clear or is_usual) and weights.nunique() > 1:
         table.warn(
             f"{meaning} If it is a mass, pass {columns_flag('weight')}; to confirm, "
             f"{columns_flag('weight', heading)}."
@@ -79,7 +88,7 @@ def _warn_of_rival_columns(table: OrderTable) -> None:
         rivals = [
             name
             for name, cells in table.rival_cells(role).items()
-            if (cells.str.fullmatch(_AMOUNT) & (cells != used)).any()
+            if (narrowed(cells).str.match(_AMOUNT) & ~cells.str.match(_DATE) & (cells != used)).any()
         ]
         if rivals:
             effect = f"the {role} is that in {shown(heading)}" if heading else _WITHOUT[role]
@@ -96,6 +105,17 @@ def _warn_of_unread_units(table: OrderTable) -> None:
             table.warn(
                 f"{shown(heading)} is ignored. If it holds for all times of a row, pass "
                 f"{columns_flag('unit', heading)}; otherwise, write the unit in the cells, as in 15 min."
+            )
+
+
+def _warn_of_unread_dates(table: OrderTable) -> None:
+    """Warn of ignored columns with dates, if they may be the only due dates or releases."""
+    for role, effect in _WITHOUT_DATE.items():
+        rivals = [name for name, cells in table.rival_cells(role).items() if cells.str.contains(_DATE).any()]
+        if rivals and role not in table and role not in dict(table.options.columns):
+            table.warn(
+                f"The dates in {listed(rivals)} are ignored, so {effect}. To use them, pass "
+                f"{columns_flag(role, rivals[0])}; to confirm, {columns_flag(role)}."
             )
 
 

@@ -75,20 +75,22 @@ _USUAL = {
 ROLES = tuple(_USUAL)
 # Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
 _SUGGESTIONS = (
-    ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
-    ("", r"start\w*|ends?|finish\w*|complete\w*|done|scrap\w*|reject\w*|dates?|due|deadline|release\w*"),
-    ("", r"arriv\w*|created|stamp|zone|lead|rate|costs?|price|per (h|hr|hour|day|shift|week)"),
-    (
-        "places",
-        r"capacit\w+|places|slots|parallel|(number|num|no) (of )?machines|machine (count|qty|quantity)",
-    ),
-    ("setup", r"set ?ups?|change ?overs?|rüst\w*"),
+    ("", r"done|completed?|scrap\w*|reject\w*|created|stamp|zone|lead"),
+    ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
+    ("places", r"(number|num|no) (of )?machines|machine (count|qty|quantity)"),
     ("quantity", r"qty|quantit\w+|\w*menge|anzahl"),
+    ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
+    ("places", r"capacit\w+|places|slots|positions|racks|parallel|max load"),
+    ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*"),
+    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest"),
+    ("due", r"ends?|finish\w*|dates?|due|deadline"),
     ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
     ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
+    ("due", r"ship\w*|promis\w*|deliver\w*|need\w*|required|by|\w*termin|\w*datum"),
     ("", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
     ("step", r"operations?|oper|op|task|activity|process|descr?\w*|text|vorgang\w*|arbeitsgang|bezeichnung"),
-    ("step", _PRODUCT),
+    ("step", rf"{_PRODUCT}|notes?|comments?|remarks?|name|type|work"),
+    ("time", r"estimated?|planned|budget(ed)?|standard|target|remaining|soll"),
 )
 _TIMED = ("time", "setup", *MOMENTS)  # their headings may state a unit
 _OTHER_UNITS = {"m": SECONDS["min"], "d": SECONDS["d"], "w": SECONDS["w"], "weeks": SECONDS["w"]}
@@ -126,12 +128,11 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
         elif ranks and (options.limited or role not in STATE):
             _choose(place, headings, role, ranks, options.plain, matching)
     if missing := [role for role in REQUIRED if role not in matching.indices]:
-        has_products = any(_has_word(_PRODUCT, heading) for heading in headings)
+        may_be_half = missing == ["machine", "time"] or any(_has_word(_PRODUCT, name) for name in headings)
         raise TraceError(
             f"{place}: the header must contain {', '.join(missing)}, got {listed(headings)}. Each row must "
             f"be one operation. Rename the columns, or pass --columns {'=HEADING,'.join(missing)}=HEADING."
-            + _SECOND_TABLE
-            * (has_products or missing == ["machine", "time"])
+            + (_SECOND_TABLE if may_be_half else "")
         )
     if not options.plain:
         unused = (index for index in usual if index not in matching.indices.values())
@@ -216,6 +217,8 @@ def _choose(
     if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
         is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
         chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
+    if len(chosen) > 1 and role == "places":  # they get the warning for ignored columns
+        return
     if len(chosen) > 1:
         raise TraceError(
             f"{place}: the header must contain {role} exactly once, got "

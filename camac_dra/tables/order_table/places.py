@@ -80,6 +80,8 @@ def _stated_places(table: OrderTable, machine: np.ndarray) -> np.ndarray:
     """Return the places of each row's ``machine``. One row suffices to state them, and the default is 1."""
     stated = pd.Series(table.numbers("places", optional=True))
     table.refuse((stated % 1 > 0) | (stated == 0), "places", "must be a whole number, 1 or more")
+    is_listed = table.cells.index.duplicated(keep=False)
+    table.refuse(is_listed & (stated > 1), "places", "must stand in a row with one machine, not a list")
     if not table.is_settled("places"):
         table.refuse(stated > _MAX_GUESSED, "places", "could also be hours, a mass or pieces")
     return table.common_values("places", stated, machine, "for a machine").fillna(1).to_numpy()

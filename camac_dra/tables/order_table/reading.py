@@ -159,7 +159,7 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     quantities = stated.fillna(stated.groupby(order).transform("first").mask(varies))
     table.refuse(quantities.isna(), "quantity", "must be given, unless the order's other rows agree on one")
     heading = table.headings["quantity"]
-    meaning = f"{time} is per piece, and is multiplied by {shown(heading)}"
+    meaning = f"{time} is read as per piece, and is multiplied by {shown(heading)}"
     remedy = f"if it is for the whole order, pass {columns_flag('quantity')}"
     if is_per_piece(table.headings["time"]) or "quantity" in dict(table.options.columns):
         table.note(f"{meaning} ({remedy}).")

@@ -19,6 +19,8 @@ from camac_dra.tables.order_table.table import OrderTable, narrowed
 from camac_dra.utils.schema.base import shown
 
 _CODE = r"(?:[^\W\d]+\.? )?\S*\d[A-Za-z.]?"  # 10, 10A, "Op 10" or "J1-2", but not "3D inspection"
+_DITTO_MARKS = ('"', "\u3003")
+_TOTAL = r"(?i)((grand |sub-?)?totals?|sum|(gesamt|zwischen)?summe|gesamt):?"
 _OMIT = f"to run every row in turn, remove the column or pass {columns_flag('step')}"
 
 
@@ -28,8 +30,9 @@ def continue_orders(table: OrderTable) -> None:
     Raises:
         TraceError: such a row's step is lower than the one above it, so it may begin another order.
     """
-    cells = table.cells
+    cells = table.cells.replace({"order": dict.fromkeys(_DITTO_MARKS, "")})
     is_operation = (cells[[role for role in ("step", "machine", "time") if role in table]] != "").all(axis=1)
+    is_operation &= ~cells["machine"].str.fullmatch(_TOTAL)
     is_continued = is_operation & (cells["order"] == "") & (cells["order"] != "").cummax()
     if table.options.live or not table.options.limited or not is_continued.any():
         return

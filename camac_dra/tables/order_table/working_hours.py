@@ -72,11 +72,11 @@ def twelve_hour_warnings(text: str) -> Iterator[str]:
             is_long = start < 13 * _HOUR and DAY + _HOUR <= end < 1.5 * DAY
             is_early = _HOUR <= start < 5 * _HOUR and end < DAY / 2 and not word.startswith("0")
             if is_long or is_early:
-                by_day = (start + is_early * DAY // 2, (end + DAY // 2) % DAY)
+                by_day = (start + DAY // 2 if is_early else start, (end + DAY // 2) % DAY)
                 times = "-".join(f"{each // _HOUR:02}:{each % _HOUR // 60:02}" for each in by_day)
                 yield (
                     f"--hours uses the 24-hour clock, so {word} is a shift of {(end - start) / _HOUR:.3g} h "
-                    f"that works at night. For the afternoon, write {times}."
+                    f"that works at night. For the afternoon, write {times}; to confirm, split it in two."
                 )
 
 

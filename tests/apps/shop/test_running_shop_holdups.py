@@ -18,7 +18,16 @@ from camac_dra.run import main
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.errors import PlantError
 from examples.simpy_shop import random_orders
-from tests.apps.shop.test_running_shop import RULE, SHIPPED, WatchedShop, document, logged, loop, row
+from tests.apps.shop.test_running_shop import (
+    RULE,
+    SHIPPED,
+    ScriptedShop,
+    WatchedShop,
+    document,
+    logged,
+    loop,
+    row,
+)
 
 pytestmark = pytest.mark.slow  # the simulator's compiled code takes a second to load
 
@@ -39,7 +48,7 @@ class StuckShop:
     def start(self, starts):
         if any(start["order"] in self.rejected for start in starts):
             raise PermissionError("no material")
-        self.advice[-1] += [(start["order"], start["machine"]) for start in starts]
+        self.advice[-1] = [(start["order"], start["machine"]) for start in starts]
 
     def turns(self):
         """Return the advice, with the number of decisions for which it stood."""
@@ -146,6 +155,38 @@ def test_a_rejected_start_does_not_hold_back_the_others(tmp_path):
     assert sent == {"A": "False", "B": "True", "C": "True"}
 
 
+def test_the_last_message_after_a_rejection_has_all_accepted_starts():
+    shop = StuckShop([row(order, order.lower()) for order in "AXBYC"], rejected="XY")
+    run(shop, 1)
+    assert sorted(shop.advice[0]) == [("A", "a"), ("B", "b"), ("C", "c")]
+
+
+@pytest.mark.parametrize(
+    ("state", "reading", "cause"),
+    [
+        (lambda count: document(row("A", release=1.7e9), now=count), {}, "no open order is released yet"),
+        (
+            lambda count: document(row("A"), now=f"2024-03-01T03:{count:02}"),
+            {"hours": "06:00-14:00", "time_unit": "h"},
+            "it is outside --hours",
+        ),
+    ],
+)
+def test_a_shop_whose_clock_lets_nothing_start_is_named(state, reading, cause):
+    shop = ScriptedShop(*map(state, range(12)))
+    request = ShopRequest(rule="edd", steps=10, interval=0.0, reading=ReadOptions(**reading))
+    (holdup,) = deploy_shop(shop, request).summary.holdups
+    assert holdup.endswith(cause)
+
+
+def test_a_guess_about_the_state_is_said_once_as_a_warning():
+    said = []
+    deploy_shop(
+        StuckShop([row("A", Remaining=2)]), ShopRequest(rule="edd", steps=3, interval=0.0), say=said.append
+    )
+    assert sum(line.startswith("Warning: 'Remaining' is ignored") for line in said) == 1
+
+
 def test_no_order_is_blamed_while_the_shop_takes_no_message():
     class Deaf(StuckShop):
         def start(self, starts):
@@ -213,6 +254,25 @@ def test_an_odd_row_sets_aside_only_its_order_and_the_machines_it_may_hold(rows,
     assert partial.reasons
 
 
+@pytest.mark.parametrize("cell", [{"quantity": 2}, {"Due Date": 5}, {"Job": 1}])
+def test_orders_with_a_key_of_their_own_are_set_aside_and_not_the_majority(cell):
+    rows = [row(number) | {"Due date": 9} | (cell if number % 50 == 0 else {}) for number in range(200)]
+    rows = [{key.replace("order", "Order"): value for key, value in cells.items()} for cells in rows]
+    assert set(PartialState(document(*rows), ReadOptions()).orders) == {"0", "50", "100", "150"}
+
+
+def test_a_state_that_is_malformed_at_times_gets_one_warning_and_is_named_at_the_end(caplog):
+    shop = ScriptedShop(*[document(row("A", running=True)), {}] * 3)
+    assert run(shop, 6).startswith("Nothing was started")
+    assert len(caplog.messages) == 1
+
+
+def test_a_slip_of_the_clock_makes_no_machine_overdue():
+    times = [5000, 0, *range(5002, 5020)]
+    shop = ScriptedShop(*(document(row("A", time=99, running=True), now=now) for now in times))
+    assert run(shop, len(times)) == ""
+
+
 def test_a_stop_beyond_all_limits_is_blamed_on_its_machine():
     machines = [{"machine": name} for name in "abcd"] + [{"machine": "saw", "unavailable_until": 1e300}]
     partial = PartialState(document(row("A"), *machines), ReadOptions())
@@ -246,7 +306,16 @@ def test_no_start_goes_to_the_machine_of_an_odd_row_which_is_named_once(caplog):
     assert len(caplog.messages) == 2
 
 
-@pytest.mark.parametrize("odd", [None, row("A", "", running=True), row(None, running=True)])
+@pytest.mark.parametrize(
+    "odd",
+    [
+        None,
+        {"error": "locked"},
+        row("A", "", running=True),
+        row("A", "-", running=True),
+        row(None, running=True),
+    ],
+)
 def test_an_operation_that_vanishes_in_an_odd_row_keeps_its_machine_and_its_order(odd):
     rest = [row("A", "mill", step=20), row("B", due=900)]
     shop = StuckShop(lambda now: [odd if now else A_BEFORE_B[0], *rest])
@@ -305,7 +374,8 @@ def test_the_exit_code_is_1_if_no_start_was_accepted(tmp_path, capsys):
     ("shop", "message"),
     [
         (StuckShop([row("A")], rejected="A"), "accepted none"),  # although it accepts the empty messages
-        (StuckShop(lambda now: [row("A", time=-now)]), "none of the shop's states could be read"),
+        (StuckShop(lambda now: [row("A", time=-now)]), "none of the shop's orders could be read"),
+        (ScriptedShop(document(), document(), *[{}] * 9), "none of the shop's orders could be read"),
         (StuckShop([]), None),
     ],
 )
@@ -354,6 +424,7 @@ class UnrulyShop(WatchedShop):
 
     def state(self):
         state, rng = super().state(), self.rng
+        self.accepted = []  # in this decision, whose later messages repeat them
         is_idle = not any(machine.order for machine in self.machines.values())
         self.settled = self.settled + 1 if is_idle and self.unfinished == len(self.doomed) else 0
         glitch = (
@@ -376,7 +447,8 @@ class UnrulyShop(WatchedShop):
     def start(self, starts):
         if any(start["order"] == self.rejected for start in starts):
             raise ValueError("no material")
-        super().start(starts)
+        super().start([start for start in starts if start not in self.accepted])
+        self.accepted = starts
 
     def _try_start(self, order, step, machine):
         if (

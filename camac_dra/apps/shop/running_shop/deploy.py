@@ -22,7 +22,11 @@ from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
-from camac_dra.environment.scenarios.job_shop.order_file import READING_OPTIONS, warn_of_dropped_options
+from camac_dra.environment.scenarios.job_shop.order_file import (
+    READING_OPTIONS,
+    labelled_notes,
+    warn_of_dropped_options,
+)
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
@@ -132,7 +136,7 @@ def deploy_shop(
     first = PartialState(_first_state(plant), request.reading)
     if first.orders and first.state.shop is None:
         raise TraceError(next(iter(first.orders.values())))
-    notes = first.state.notes
+    notes = labelled_notes(first.state.notes, first.state.warnings)
     for note in (
         *notes,
         describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),

@@ -37,6 +37,7 @@ from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
+from camac_dra.environment.scenarios.job_shop.order_file import labelled_notes
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.errors import PlantError, TraceError
 from camac_dra.utils.file_handler import output_errors
@@ -49,7 +50,6 @@ _NUMBER = re.compile(r"-?[\d.]+")
 _MAX_NOTES = 100  # some quote a cell, so their number has no natural bound
 _MAX_WARNINGS = 10  # per decision; the others follow
 _REMINDER = 720  # decisions between two warnings of one subject: an hour at the default interval
-_RESEND_SECONDS = 5.0  # a rejected message's starts are sent singly for at most this long
 _BID_DIGITS = 9  # as in the mechanism highest_bid
 # Two orders and one machine: their auction loads the compiled code.
 _WARM_UP = {"now": 0, "orders": [{"order": name, "step": 1, "machine": "M", "time": 1} for name in "AB"]}
@@ -108,6 +108,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._reading = reading
         self._dispatcher = Dispatcher()
         self._watch = Watch()
+        self._is_malformed = False  # the latest state, as a whole
         self._warned: dict[str, int] = {}  # the decision of each subject's latest warning
         self._warnings: Counter[str] = Counter()  # apart, so that they crowd out no error
         self._unsent: list[Operation] = []  # in the latest decision
@@ -146,10 +147,12 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             self._note_malformed(f"Nothing was started: {error}")
             self._count(_Decision(observed), time.monotonic() - observed, started)
             return []
-        self._malformed = ""
-        self._totals["malformed"] += bool(readable.reasons)
-        self._totals["readable"] += readable.state.shop is not None or not readable.reasons
-        self._announce(readable.state.notes)
+        self._is_malformed = False
+        if readable.reasons:
+            self._totals["malformed"] += 1
+        if readable.state.shop is not None:
+            self._totals["readable"] += 1
+        self._announce(labelled_notes(readable.state.notes, readable.state.warnings))
         self._open_orders = readable.state.num_orders + len(readable.orders)
         state = self._watch.review(readable)
         self._warn(self._watch.faults)
@@ -177,15 +180,16 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             malformed_states=self._totals["malformed"],
             open_orders=self._open_orders,
             holdups=(
+                *([self._malformed] if self._is_malformed else []),
                 *self._watch.holdups(),
                 *(f"{describe(each)} was not accepted" for each in self._unsent),
             ),
         )
 
     def check_success(self) -> None:
-        """Raise `PlantError` if no state so far was readable, or if starts were sent and none accepted."""
-        if self._totals["malformed"] and not self._totals["readable"]:
-            raise PlantError("none of the shop's states could be read")
+        """Raise `PlantError` if the orders were never readable, or if starts were sent and none accepted."""
+        if not self._totals["readable"] and (self._is_malformed or self._open_orders):
+            raise PlantError("none of the shop's orders could be read")
         if self._totals["starts"] and not self._totals["accepted"] and not self.options.shadow:
             raise PlantError(f"the shop accepted none of the {self._totals['starts']:,} advised starts")
 
@@ -207,10 +211,11 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
                 self._say(note)
 
     def _note_malformed(self, problem: str) -> None:
-        """Count a malformed state. Warn once while a fault lasts, although its row and its times may move."""
+        """Count a malformed state. Warn once of a fault that lasts or recurs, even with other numbers."""
         if _NUMBER.sub("", problem) != _NUMBER.sub("", self._malformed):
             self._malformed = problem
             _log.warning("%s", problem)
+        self._is_malformed = True
         count_problem(self.fleet.problems, self._malformed)
         self._totals["malformed"] += 1
 
@@ -262,7 +267,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             problem = f"{type(error).__name__}: {error}"
             self._note_problem(f"The starts may not have arrived: {problem}")
             if starts:
-                decision.accepted = self._send_singly(starts, began + _RESEND_SECONDS)
+                decision.accepted = self._send_in_steps(starts, began + outage)
         self._unsent = [start for start in starts if start not in (decision.accepted or ())]
         if decision.accepted is not None:
             self._failing_since = None
@@ -275,13 +280,19 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
                 f"the shop accepted no starts for {outage:g} s. Last error: {problem}"
             ) from error
 
-    def _send_singly(self, starts: list[Operation], deadline: float) -> list[Operation] | None:
-        """Return the starts that are accepted on their own, or None if not even an empty message is."""
+    def _send_in_steps(self, starts: list[Operation], deadline: float) -> list[Operation] | None:
+        """Return those of a rejected message's starts that are accepted, or None if no message is.
+
+        Each message adds one start to those accepted so far, since it replaces all earlier advice.
+        """
 
         def is_accepted(message: list[Operation]) -> bool:
-            return time.monotonic() < deadline and self._post(message) is None
+            return time.monotonic() < deadline and not self._is_stopped() and self._post(message) is None
 
-        accepted = [start for start in starts if len(starts) > 1 and is_accepted([start])]
+        accepted: list[Operation] = []
+        for start in starts:
+            if len(starts) > 1 and is_accepted([*accepted, start]):
+                accepted.append(start)
         return accepted if accepted or is_accepted([]) else None
 
     def _post(self, starts: list[Operation]) -> Exception | None:

@@ -135,7 +135,7 @@ class Dispatcher:
         self._last = state
 
 
-def without(state: ShopState, options: Set[Operation], machines: Set[str]) -> ShopState:
+def restricted(state: ShopState, options: Set[Operation], machines: Set[str]) -> ShopState:
     """Return a state in which some waiting options and some machines, given by name, cannot be chosen.
 
     An order is left out if its next step has no other option. The machines stop for too long to wait for.
@@ -149,7 +149,7 @@ def without(state: ShopState, options: Set[Operation], machines: Set[str]) -> Sh
     if machines:
         available = np.zeros(len(shop.machines)) if shop.available is None else shop.available
         is_stopped = [machine in machines for machine in shop.machines]
-        shop = replace(shop, available=np.where(is_stopped, too_long(shop), available))
+        shop = replace(shop, available=np.where(is_stopped, endless_wait(shop), available))
     fields = {name: getattr(shop, name) for name in _BY_OPTION}
     operations = list(compress(state.operations, kept & has_option[shop.order]))
     shop = replace(shop, **{name: column[kept] for name, column in fields.items() if column is not None})
@@ -175,10 +175,10 @@ def _with_overdue_estimates(shop: Shop) -> Shop:
     """Let a running operation with no time left last so long that no order or machine waits for it."""
     if shop.running is None:
         return shop
-    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), too_long(shop), shop.time))
+    return replace(shop, time=np.where(shop.running & (shop.time == 0.0), endless_wait(shop), shop.time))
 
 
-def too_long(shop: Shop) -> float:
+def endless_wait(shop: Shop) -> float:
     """Return a time for which no order or machine would wait."""
     return _OVERDUE_FACTOR * (_durations(shop).max() or 1.0)
 

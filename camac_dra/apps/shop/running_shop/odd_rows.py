@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping
 from functools import cached_property
 from typing import Any
 
-from camac_dra.apps.shop.running_shop.row_errors import RowsError
 from camac_dra.apps.shop.running_shop.state import (
     NAME,
     ShopState,
@@ -18,7 +17,8 @@ from camac_dra.apps.shop.running_shop.state import (
     read_rows,
     split_state,
 )
-from camac_dra.tables.order_table.headings import match_columns
+from camac_dra.tables.order_table.frames import RowsError
+from camac_dra.tables.order_table.headings import match_columns, role_of
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.state import NOT_RUNNING
 from camac_dra.utils.errors import TraceError
@@ -37,20 +37,27 @@ class PartialState:
         reasons: the fault of each subject that is set aside, such as "order 'A'".
         orders: the same for the orders alone, by name.
         machines: the names of the machines that an odd row may keep busy or stopped.
-        hides_work: whether an operation may be running whose order or machine is not stated.
+        running: the orders of the odd rows that may be in progress; an empty name stands for any order.
     """
 
     def __init__(self, document: Any, options: ReadOptions) -> None:
-        """Read a document of `RunningShop.state`. Raise `TraceError` if its fault lies in no few rows."""
+        """Read a document of `RunningShop.state`. Raise `TraceError` if it is malformed as a whole."""
         self._now, rows, self._options = split_state(document, options)
-        self._rows = {index: row for index, row in rows.items() if isinstance(row, Mapping)}
+        objects = {index: row for index, row in rows.items() if isinstance(row, Mapping)}
+        # If no row has a known key, the reader's error explains the headings.
+        self._rows = {index: row for index, row in objects.items() if self._has_known_key(row)} or objects
         self.reasons: dict[str, str] = {}
         self.orders: dict[str, str] = {}
         self.machines: set[str] = set()
-        self.hides_work = len(self._rows) < len(rows)
+        self.running: set[str] = set()
         for index in rows.keys() - self._rows.keys():
-            self.reasons[f"the row {shown(rows[index])}"] = f"{NAME}, row at index {index}: must be an object"
+            rule = f"must be an object with an order or a machine, got {shown(rows[index])}"
+            self.reasons[_NO_ORDER] = f"{NAME}, row at index {index}: {rule}"
+            self.running.add("")
         self.state = self._read()
+
+    def _has_known_key(self, row: Mapping[Any, Any]) -> bool:
+        return any(role_of(str(heading), self._options) for heading in row)
 
     def _read(self) -> ShopState:
         while True:
@@ -68,7 +75,7 @@ class PartialState:
         orders = [group for group in groups if self._order_of(group[0])]
         if not blamed or 2 * sum(not blamed.keys().isdisjoint(rows) for rows in orders) > len(orders):
             others = [group for group in groups if not self._order_of(group[0])]
-            blamed = self._search(orders, others) or blamed
+            blamed = self._search(self._usual_first(orders), others) or blamed
         if not blamed:
             raise error
         return blamed
@@ -86,12 +93,18 @@ class PartialState:
                 kept = trial
             except TraceError as error:
                 if half := len(batch) // 2:
-                    batches += batch[half:], batch[:half]
+                    batches += batch[:half], batch[half:]
                 else:
-                    reasons[batch[0][0]] = str(error)
+                    reasons[batch[0][0]] = f"it cannot be read together with the rest, because of {error}"
             if not batches:
                 return reasons
         return {}
+
+    def _usual_first(self, orders: list[list[int]]) -> list[list[int]]:
+        """Sort groups of rows by how many have the same keys, so that the majority decides the reading."""
+        keys = {rows[0]: frozenset(key for index in rows for key in self._rows[index]) for rows in orders}
+        counts = Counter(keys.values())
+        return sorted(orders, key=lambda rows: -counts[keys[rows[0]]])
 
     def _groups(self) -> list[list[int]]:
         """Return the rows of each order. Every row without an order is a group by itself."""
@@ -115,7 +128,8 @@ class PartialState:
         del self._rows[index]
         machines = [name_of(machine) for machine in machines_in(cells.get("machine"))]
         may_run = not re.fullmatch(NOT_RUNNING, name_of(cells.get("running", "")).lower())
-        self.hides_work |= may_run and not (order and machines)
+        if may_run:
+            self.running.add(order)
         if may_run or ("unavailable_until" in cells and not order):
             self.machines.update(machines)
             for machine in machines:
@@ -134,7 +148,11 @@ class PartialState:
 
     @cached_property
     def _headings(self) -> dict[str, str]:
-        """The heading of each role."""
-        headings = list(dict.fromkeys(str(heading) for row in self._rows.values() for heading in row))
+        """The heading of each role. Of several spellings, the most frequent one counts."""
+        counts = Counter(str(heading) for row in self._rows.values() for heading in row)
+        spellings: dict[str, str] = {}
+        for heading, _ in counts.most_common():
+            spellings.setdefault(role_of(heading, self._options) or heading, heading)
+        headings = list(spellings.values())
         indices = match_columns(NAME, [heading.strip() for heading in headings], self._options).indices
         return {role: headings[index] for role, index in indices.items()}

@@ -19,10 +19,11 @@ from typing import Any, NamedTuple
 import numpy as np
 import pandas as pd
 
-from camac_dra.apps.shop.running_shop.row_errors import RowsError, read_frame
 from camac_dra.tables.order_table.dates import is_iso_date
+from camac_dra.tables.order_table.frames import RowsError
 from camac_dra.tables.order_table.headings import MOMENTS, match_columns, role_of
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
+from camac_dra.tables.orders import read_order_frame
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.shop import Shop
@@ -59,6 +60,7 @@ class ShopState:
     shop: Shop | None = None  # None if there are no orders
     operations: Sequence[Operation] = ()  # (O,)
     notes: tuple[str, ...] = ()  # sentences on how the table was read
+    warnings: tuple[str, ...] = ()  # the notes on guesses that may change the work
 
     @property
     def num_orders(self) -> int:
@@ -206,11 +208,12 @@ def _read_columns(
     if not isinstance(now, str):
         converted |= {role: _from_now(role, by_row[role], now) for role in MOMENTS if role in cells}
     columns = columns | {headings[indices[role]]: values for role, values in converted.items()}
-    orders = read_frame(pd.DataFrame(columns, index), options, NAME)
+    orders = read_order_frame(pd.DataFrame(columns, index), options, NAME)
     if len(orders.shops) > 1:
         raise TraceError(f"{NAME}: must describe one shop, but has {len(orders.shops)} instances")
     (shop,) = orders.shops
-    return ShopState(now, shop, _operations(shop, cells), (orders.layout, *orders.notes))
+    notes = (orders.layout, *orders.notes)
+    return ShopState(now, shop, _operations(shop, cells), notes, orders.warnings)
 
 
 def _as_texts(role: str, cells: Mapping[int, Any]) -> list[str]:

@@ -10,7 +10,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection
 from itertools import compress
 
-from camac_dra.apps.shop.running_shop.dispatcher import too_long, without
+from camac_dra.apps.shop.running_shop.dispatcher import endless_wait, restricted
 from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.state import Operation, ShopState
 from camac_dra.utils.schema.base import shown
@@ -20,7 +20,8 @@ _ALLOWANCE = 1.5  # times the time first reported, until an operation or a stop 
 MAX_MISSES = 4  # of one start, before it is set aside
 UNCHANGED_PER_MISS = 5  # an unchanged state may be an old one, so it is weaker evidence
 FIRST_PAUSE, MAX_PAUSE = 5, 40  # until a start is tried again; the pause doubles
-MAX_STANDSTILL = 10  # of the state, or of a machine that should be free by now
+MAX_STANDSTILL = 10  # of the shop, or of a machine that should be free by now
+MAX_UNCHANGED = 15  # a clock in whole minutes stands for 12 at the default interval
 
 
 class Watch:
@@ -34,15 +35,14 @@ class Watch:
         self.faults: dict[str, str] = {}
         self._state = ShopState(math.nan)
         self._clock = 0.0  # working time since the first state
-        self._unchanged = 0
+        self._unchanged = self._idle = 0  # decisions in a row
         self._advised: set[Operation] = set()  # in the last decision
         self._misses: Counter[Operation] = Counter()  # in decisions on an unchanged state
-        self._pauses: dict[Operation, int] = {}  # the length of the latest pause
-        self._paused: Counter[Operation] = Counter()  # what is left of it
+        self._last_pause: dict[Operation, int] = {}
+        self._pause_left: Counter[Operation] = Counter()
         self._ends: dict[Operation, float] = {}  # of the operations that run or were advised
-        self._promises: dict[
-            tuple[str, str], tuple[float, int]
-        ] = {}  # by machine and task: end, decisions late
+        # By machine and task: when it should have ended, and the decisions since.
+        self._deadlines: dict[tuple[str, str], tuple[float, int]] = {}
         self._queues: dict[str, list[str]] = {}  # the orders that wait for a machine that is out of use
 
     def review(self, partial: PartialState) -> ShopState:
@@ -51,15 +51,18 @@ class Watch:
         self.faults = {subject: f"is set aside: {reason}" for subject, reason in partial.reasons.items()}
         self._follow_clock(state)
         self._state = state
-        hidden = self._find_hidden(partial.hides_work)
+        hidden = self._find_hidden(partial)
         stops = _stops(state)
         blocked = partial.machines | self._find_overdue(stops) | {operation.machine for operation in hidden}
         waiting = dict.fromkeys(compress(state.names, state.is_waiting))
         self._follow_starts(waiting, {*blocked, *stops, *(operation.machine for operation in state.running)})
         self._note_queues(waiting, blocked, stops)
+        self._follow_idleness(is_ready=bool(waiting) and state.is_working_time)
         orders = {operation.order for operation in hidden}
-        paused = {operation for operation in waiting if self._paused[operation] or operation.order in orders}
-        return without(state, paused, blocked)
+        paused = {
+            operation for operation in waiting if self._pause_left[operation] or operation.order in orders
+        }
+        return restricted(state, paused, blocked)
 
     def expect(self, starts: Collection[Operation]) -> None:
         """Take the starts that reached the shop, whether it accepted or rejected them."""
@@ -68,7 +71,9 @@ class Watch:
 
     def holdups(self) -> list[str]:
         """Name all that is set aside or at a standstill, the starts not made, and the orders that wait."""
-        missed = [f"{describe(start)} has not started" for start in self._misses if start not in self._pauses]
+        missed = [
+            f"{describe(start)} has not started" for start in self._misses if start not in self._last_pause
+        ]
         queues = [
             f"machine {shown(machine)} is out of use, and is wanted by {', '.join(map(shown, orders))}"
             for machine, orders in self._queues.items()
@@ -80,23 +85,32 @@ class Watch:
         elapsed = state.time_since(last)
         if elapsed < 0.0:
             self.faults["the shop's clock"] = f"went back from {last.now} to {state.now}"
-        elif elapsed > 0.0:
+        if not math.isnan(elapsed):
             self._clock += elapsed
         is_same = (state.now, state.times, state.running) == (last.now, last.times, last.running)
         self._unchanged = self._unchanged + 1 if is_same else 0
-        if self._unchanged >= MAX_STANDSTILL:
+        if self._unchanged >= MAX_UNCHANGED:
             self.faults["the shop's state"] = f"has stopped changing, and its clock stands at {state.now}"
 
-    def _find_hidden(self, hides_work: bool) -> set[Operation]:
+    def _follow_idleness(self, *, is_ready: bool) -> None:
+        """Name a shop whose clock lets none of its orders start, as a wrong time zone or epoch would."""
+        state = self._state
+        self._idle = self._idle + 1 if state.num_orders and not (is_ready or state.running) else 0
+        if self._idle >= MAX_STANDSTILL:
+            cause = "no open order is released yet" if state.is_working_time else "it is outside --hours"
+            self.faults["the shop"] = f"is idle at {state.now}, since {cause}"
+
+    def _find_hidden(self, partial: PartialState) -> set[Operation]:
         """Return the operations that have vanished before their end, and so may be in an unreadable row."""
         state = self._state
         hidden = {
             operation: end
             for operation, end in self._ends.items()
-            if hides_work and end > self._clock and operation not in state.times
+            if partial.running & {"", operation.order} and end > self._clock and operation not in state.times
         }
         for operation in hidden:
-            self.faults[describe(operation)] = "may still be running, so both are set aside"
+            if operation.order not in partial.orders or operation.machine not in partial.machines:
+                self.faults[describe(operation)] = "may still be running, so both are set aside"
         self._ends = hidden | {operation: self._clock + state.times[operation] for operation in state.running}
         return set(hidden)
 
@@ -107,15 +121,15 @@ class Watch:
         for each in state.running:
             if each.machine not in stops:
                 tasks[each.machine, f"step {each.step} of order {shown(each.order)}"] = state.times[each]
-        promises, overdue = {}, set()
+        deadlines, overdue = {}, set()
         for (machine, task), left in tasks.items():
-            end, late = self._promises.get((machine, task), (self._clock + _ALLOWANCE * left, 0))
-            late += self._clock >= end
-            promises[machine, task] = end, late
+            end, late = self._deadlines.get((machine, task), (self._clock + _ALLOWANCE * left, 0))
+            late = late + 1 if self._clock >= end else 0
+            deadlines[machine, task] = end, late
             if late >= MAX_STANDSTILL:
                 overdue.add(machine)
                 self.faults.setdefault(f"machine {shown(machine)}", f"is overdue: {task} should have ended")
-        self._promises = promises
+        self._deadlines = deadlines
         return overdue
 
     def _note_queues(
@@ -126,7 +140,7 @@ class Watch:
             if operation.machine in blocked or operation.machine in stops:
                 self._queues[operation.machine].append(operation.order)
         for machine in self._queues:
-            if self._state.shop is not None and stops.get(machine, 0.0) > too_long(self._state.shop):
+            if self._state.shop is not None and stops.get(machine, 0.0) > endless_wait(self._state.shop):
                 self.faults.setdefault(f"machine {shown(machine)}", "has a long stop, and orders wait for it")
 
     def _follow_starts(self, waiting: Collection[Operation], unavailable: set[str]) -> None:
@@ -135,17 +149,19 @@ class Watch:
         missed = sorted(self._advised & possible)
         self._advised = set()
         self._misses = Counter({start: count for start, count in self._misses.items() if start in possible})
-        self._pauses = {start: pause for start, pause in self._pauses.items() if start in waiting}
+        self._last_pause = {start: pause for start, pause in self._last_pause.items() if start in waiting}
         # While a machine tries one start, the others' pauses stand still. So every order gets its turn.
         trying = {start.machine for start in missed}
-        self._paused -= Counter(start for start in self._paused if start.machine not in trying)
+        self._pause_left -= Counter(start for start in self._pause_left if start.machine not in trying)
         for start in missed:
             self._misses[start] += 1 if self._unchanged else UNCHANGED_PER_MISS
             if self._misses[start] >= MAX_MISSES * UNCHANGED_PER_MISS:
                 del self._misses[start]
-                pause = min(2 * self._pauses[start], MAX_PAUSE) if start in self._pauses else FIRST_PAUSE
-                self._paused[start] = self._pauses[start] = pause
-        for start in self._pauses:
+                pause = (
+                    min(2 * self._last_pause[start], MAX_PAUSE) if start in self._last_pause else FIRST_PAUSE
+                )
+                self._pause_left[start] = self._last_pause[start] = pause
+        for start in self._last_pause:
             self.faults[describe(start)] = "is set aside and retried later, since the shop does not start it"
 
 

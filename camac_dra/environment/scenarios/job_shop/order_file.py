@@ -107,8 +107,7 @@ class OrderFile(Section):
         orders = read_orders(self.orders, self._options())
         orders = replace(orders, shops=select_shops(orders.shops, self.instances, self.orders))
         notes = reading_notes(orders, Path(self.orders).name, plain=self.plain)
-        warnings = reading_warnings(orders)
-        return (*(note for note in notes if note not in warnings), *(f"Warning: {each}" for each in warnings))
+        return labelled_notes(notes, reading_warnings(orders))
 
     def _options(self) -> ReadOptions:
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
@@ -153,6 +152,11 @@ def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[
 def reading_warnings(orders: Orders) -> tuple[str, ...]:
     """Return those of the `reading_notes` whose guess may change the work or the verdict."""
     return tuple(map(_printable, [*orders.warnings, *_hopeless_warning(orders.shops)]))
+
+
+def labelled_notes(notes: Sequence[str], warnings: Sequence[str]) -> tuple[str, ...]:
+    """Return the ``notes``, with those that are ``warnings`` last and marked as such."""
+    return (*(note for note in notes if note not in warnings), *(f"Warning: {each}" for each in warnings))
 
 
 def _hopeless_warning(shops: Sequence[Shop]) -> Iterator[str]:
