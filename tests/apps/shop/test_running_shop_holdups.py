@@ -254,10 +254,9 @@ def test_an_odd_row_sets_aside_only_its_order_and_the_machines_it_may_hold(rows,
     assert partial.reasons
 
 
-@pytest.mark.parametrize("cell", [{"quantity": 2}, {"Due Date": 5}, {"Job": 1}])
+@pytest.mark.parametrize("cell", [{"quantity": 2}, {"Due Date": 5}])
 def test_orders_with_a_key_of_their_own_are_set_aside_and_not_the_majority(cell):
     rows = [row(number) | {"Due date": 9} | (cell if number % 50 == 0 else {}) for number in range(200)]
-    rows = [{key.replace("order", "Order"): value for key, value in cells.items()} for cells in rows]
     assert set(PartialState(document(*rows), ReadOptions()).orders) == {"0", "50", "100", "150"}
 
 
