@@ -256,8 +256,8 @@ def test_an_odd_row_sets_aside_only_its_order_and_the_machines_it_may_hold(rows,
 
 @pytest.mark.parametrize("cell", [{"quantity": 2}, {"Due Date": 5}])
 def test_orders_with_a_key_of_their_own_are_set_aside_and_not_the_majority(cell):
-    rows = [row(number) | {"Due date": 9} | (cell if number % 50 == 0 else {}) for number in range(200)]
-    assert set(PartialState(document(*rows), ReadOptions()).orders) == {"0", "50", "100", "150"}
+    rows = [row(number) | (cell if number < 3 else {"Due date": 9}) for number in range(7)]
+    assert set(PartialState(document(*rows), ReadOptions()).orders) == {"0", "1", "2"}
 
 
 def test_a_state_that_is_malformed_at_times_gets_one_warning_and_is_named_at_the_end(caplog):
