@@ -42,8 +42,9 @@ RULES = ("edd", "atcs", "expert")
 SIGMAS = (0.0, 0.5)
 UNSEEN_SEED = 2_000_000  # the shops of the default evaluation_seed served to choose the settings
 FACTORIES = ("machining", "circuit_boards")
+LONG = ("--training.num_episodes", 15360)  # twice those of own_shop
 FLEXIBLE_TARGETS = {"rdata": 8.0, "edata": 11.0, "vdata": 3.5, "brandimarte": None}
-PARTS = ("random", "factories", "flexible", "history", "large", "workers")
+PARTS = ("random", "factories", "longer", "flexible", "history", "large", "workers")
 
 
 def column(results: list[Result], metric: str) -> np.ndarray:
@@ -172,6 +173,22 @@ class Benchmark(Resumable):
                     by_seed = max((excess_by_seed(results, rule) for rule in RULES), key=np.sum)
                     yield target(f"{name}, % against the best rule", by_seed.mean(), -5)
                     yield target(f"{name}, the worst seed", by_seed.max(), 0)
+
+    def longer(self) -> Iterator[str]:
+        """Adapt to the board plant for twice as long as in `factories`."""
+        if self.books is None:
+            yield "not run: needs --books"
+            return
+        history = self.books / "circuit_boards_tight.csv"
+        command = ("--config", "own_shop", "--data", history, *LONG, "--training.initial_checkpoint")
+        runs = [
+            self.train("circuit_boards_long", seed, *command, self.pretrain(seed)[0]) for seed in self.seeds
+        ]
+        yield from (f"{run.name}: {cost(each)}" for run, each in runs)
+        for sigma in SIGMAS:
+            config = self.config("own_shop", history, sigma)
+            label = f"circuit_boards_long_{sigma}"
+            yield from describe(label, self.compare(label, config, trained=[run for run, _ in runs]))
 
     def flexible(self) -> Iterator[str]:
         """Measure the makespans' gap to the file's bounds, after one pass."""
