@@ -81,7 +81,8 @@ class FrameTable(OrderTable):
         except TraceError as error:
             if not self.options.live:
                 raise
-            (first, _), *others = cells[np.asarray(wrong)].items()
+            rejected = cells[np.asarray(wrong)]
+            (first, _), *others = zip(rejected.index.tolist(), rejected.tolist(), strict=True)
             reasons = {self._index[first]: str(error)}
             brief = f"{self._label(column)} {rule.partition(' (')[0]}"  # an example fits only the first row
             for line, cell in others:
