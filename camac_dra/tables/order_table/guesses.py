@@ -56,17 +56,17 @@ def warn_of_merged_rows(table: OrderTable, operation: np.ndarray, is_merged: np.
             table.warn(f"{reading}, although {shown(heading)} differs ({names}). {remedy}.", differs)
             return
     is_all_read = rivals.keys() >= set(table.unused_headings())
-    if "step" in dict(table.options.columns) or (step == "step" and is_all_read):
+    if table.is_named("step") or (step == "step" and is_all_read):
         table.note("Rows of one step are alternative machines.")
     else:
         table.warn(f"{reading}. {remedy}; to confirm, {columns_flag('step', step)}.", is_merged)
 
 
 def describe_weights(table: OrderTable, weights: pd.Series) -> None:
-    """Say what the ``weights`` (O,) do, as a warning if they may be masses."""
+    """Note the meaning of the ``weights`` (O,), as a warning if they may be masses."""
     heading = table.headings["weight"]
     meaning = f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first."
-    is_clear = "weight" in dict(table.options.columns) or re.search("(?i)tardiness|priority", heading)
+    is_clear = table.is_named("weight") or re.search("(?i)tardiness|priority", heading)
     is_usual = table.is_settled("weight") and weights.dropna().isin(_PRIORITIES).all()
     if not (is_clear or is_usual) and weights.nunique() > 1:
         table.warn(
@@ -81,7 +81,7 @@ def _warn_of_rival_columns(table: OrderTable) -> None:
     """Warn of ignored columns with amounts that would change the work, unless ``--columns`` has decided."""
     time = table.headings["time"]
     for role in ("time", *_WITHOUT):
-        if role in dict(table.options.columns) or (role == "quantity" and is_total(time)):
+        if table.is_named(role) or (role == "quantity" and is_total(time)):
             continue
         heading = table.headings.get(role, "")
         used = table.cells[role].to_numpy() if heading else "" if role == "setup" else "1"
@@ -112,7 +112,7 @@ def _warn_of_unread_dates(table: OrderTable) -> None:
     """Warn of ignored columns with dates, if they may be the only due dates or releases."""
     for role, effect in _WITHOUT_DATE.items():
         rivals = [name for name, cells in table.rival_cells(role).items() if cells.str.contains(_DATE).any()]
-        if rivals and role not in table and role not in dict(table.options.columns):
+        if rivals and role not in table and not table.is_named(role):
             table.warn(
                 f"The dates in {listed(rivals)} are ignored, so {effect}. To use them, pass "
                 f"{columns_flag(role, rivals[0])}; to confirm, {columns_flag(role)}."
@@ -122,7 +122,7 @@ def _warn_of_unread_dates(table: OrderTable) -> None:
 def _warn_of_progress(table: OrderTable) -> None:
     """Warn of ignored columns that may mark finished work, unless ``--columns`` settles ``running``."""
     headings = [heading for heading in table.unused_headings() if re.search(_PROGRESS, heading)]
-    if headings and "running" not in dict(table.options.columns):
+    if headings and not table.is_named("running"):
         flag = columns_flag("running", table.headings.get("running", ""))
         table.warn(
             f"Every row is planned in full, whatever {listed(headings)} says. Remove finished steps, and "

@@ -30,7 +30,7 @@ def read_places(table: OrderTable, rows: pd.DataFrame) -> np.ndarray:
     try:
         stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
     except TraceError as error:
-        if "places" in dict(table.options.columns):
+        if table.is_named("places"):
             raise
         table.warn(
             f"{shown(heading)} is ignored, so each machine works on one order at a time. For that many at "

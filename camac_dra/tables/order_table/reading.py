@@ -148,7 +148,7 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     time = shown(table.headings["time"])
     if "quantity" not in table:
         if is_per_piece(table.headings["time"]):
-            say = table.note if "quantity" in dict(table.options.columns) else table.warn
+            say = table.note if table.is_named("quantity") else table.warn
             say(
                 f"No quantity is read, so {time} is taken as the time for the whole order. To multiply it, "
                 f"pass {columns_flag('quantity')}HEADING; to confirm, {columns_flag('quantity')}."
@@ -161,7 +161,7 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     heading = table.headings["quantity"]
     meaning = f"{time} is read as per piece, and is multiplied by {shown(heading)}"
     remedy = f"if it is for the whole order, pass {columns_flag('quantity')}"
-    if is_per_piece(table.headings["time"]) or "quantity" in dict(table.options.columns):
+    if is_per_piece(table.headings["time"]) or table.is_named("quantity"):
         table.note(f"{meaning} ({remedy}).")
     else:
         table.warn(f"{meaning} ({remedy}; to confirm, {columns_flag('quantity', heading)}).")

@@ -81,7 +81,7 @@ def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict
 def _refuse_rival_column(table: OrderTable, repeated: np.ndarray) -> None:
     """Refuse the ``repeated`` (O,) steps of one-step orders if another column may hold their routes."""
     rivals = [heading for heading in table.unused_headings() if role_of(heading, table.options) == "step"]
-    if rivals and "step" in table and "step" not in dict(table.options.columns):
+    if rivals and "step" in table and not table.is_named("step"):
         remedy = (
             f"if {shown(rivals[0])} gives the route, pass {columns_flag('step', rivals[0])}; if all rows are "
             f"alternatives, pass {columns_flag('step', table.headings['step'])}"

@@ -100,12 +100,16 @@ class OrderTable(Trace):
 
     def ignore(self, role: str, reason: str) -> None:
         """Stop using a column, and note the reason. It is a warning if ``--columns`` names the column."""
-        say = self.warn if role in dict(self.options.columns) else self.note
+        say = self.warn if self.is_named(role) else self.note
         say(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
+
+    def is_named(self, role: str) -> bool:
+        """Return whether ``--columns`` gives ``role`` a heading, or omits it."""
+        return role in dict(self.options.columns)
 
     def is_settled(self, role: str) -> bool:
         """Return whether a column's role is no guess: it is the heading itself, or ``--columns`` gives it."""
-        return self.headings[role] == role or role in dict(self.options.columns)
+        return self.headings[role] == role or self.is_named(role)
 
     def rival_cells(self, role: str) -> dict[str, pd.Series]:
         """Return the unused columns (J,) whose headings suggest ``role``, by heading."""

@@ -133,10 +133,7 @@ def deploy_shop(
     problem = fit_run_to_data(config.with_value("environment.dynamics.options", {}))  # without a run's files
     policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
     plant = open_shop(shop) if isinstance(shop, str) else shop
-    first = PartialState(_first_state(plant), request.reading)
-    if first.orders and first.state.shop is None:
-        raise TraceError(next(iter(first.orders.values())))
-    notes = labelled_notes(first.state.notes, first.state.warnings)
+    notes = _first_notes(plant, request.reading)
     for note in (
         *notes,
         describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),
@@ -193,6 +190,14 @@ def check_scenario(config: Config) -> None:
         raise CapabilityError(
             f"environment.mechanism: must be 'highest_bid' in a running shop, got {problem.mechanism!r}"
         )
+
+
+def _first_notes(plant: RunningShop, reading: ReadOptions) -> tuple[str, ...]:
+    """Return the notes on the shop's first state. Raise `TraceError` if none of its orders is readable."""
+    first = PartialState(_first_state(plant), reading)
+    if first.orders and first.state.shop is None:
+        raise TraceError(next(iter(first.orders.values())))
+    return labelled_notes(first.state.notes, first.state.warnings)
 
 
 def _stored_config(request: ShopRequest) -> Config:

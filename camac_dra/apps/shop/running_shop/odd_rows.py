@@ -123,7 +123,7 @@ class PartialState:
                     self._remove(index, reason)
 
     def _remove(self, index: int, reason: str) -> None:
-        """Remove a row, but keep what it says about its machine."""
+        """Remove a row, but keep its machine's stop or occupancy."""
         order, cells = self._order_of(index), self._cells(index)
         del self._rows[index]
         machines = [name_of(machine) for machine in machines_in(cells.get("machine"))]

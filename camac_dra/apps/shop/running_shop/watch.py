@@ -1,4 +1,4 @@
-"""Follows a shop from state to state, to find what keeps work from starting and to dispatch around it.
+"""Follows a shop from state to state, to find its hold-ups and to dispatch around them.
 
 Orders, steps and machines go by their `Operation.names`.
 """
@@ -28,7 +28,7 @@ class Watch:
     """Names the hold-ups of one shop. It has no I/O, and its memory covers only the open orders.
 
     Attributes:
-        faults: what is wrong in the latest state, by subject. A subject stays the same while its fault lasts.
+        faults: the hold-ups in the latest state, by subject. A subject stays the same while its fault lasts.
     """
 
     def __init__(self) -> None:

@@ -96,12 +96,7 @@ def schedule_orders(
         holidays=_day_list(holidays),
         time_zone=time_zone or _zone_name(now),
     )
-    if isinstance(orders, pd.DataFrame):
-        source, table = "the table", read_order_frame(orders, options)
-    elif isinstance(orders, str | os.PathLike):
-        source, table = Path(orders).name, read_orders(os.fspath(orders), options)
-    else:
-        raise ConfigurationError(f"orders must be a DataFrame or a path, got a {type(orders).__name__}")
+    source, table = _read_table(orders, options)
     shop = _select_shop(table, instance, source)
     # Imported last, so that bad input is refused quickly.
     from camac_dra.apps.shop.scheduling.checkpoint import load_agents
@@ -152,6 +147,15 @@ def best_passes(
     for index, noise in enumerate(batches):
         passes = agent_passes(shop, agents, noise, rng, partial(report_batch, index))
         yield min(map(retimed, passes), key=cost)
+
+
+def _read_table(orders: pd.DataFrame | StrPath, options: ReadOptions) -> tuple[str, Orders]:
+    """Return a table's name for messages, and its contents."""
+    if isinstance(orders, pd.DataFrame):
+        return "the table", read_order_frame(orders, options)
+    if isinstance(orders, str | os.PathLike):
+        return Path(orders).name, read_orders(os.fspath(orders), options)
+    raise ConfigurationError(f"orders must be a DataFrame or a path, got a {type(orders).__name__}")
 
 
 def _zone_name(now: object) -> str | None:
