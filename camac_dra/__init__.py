@@ -4,4 +4,4 @@ import time as _time
 
 _IMPORT_TIME = _time.time()  # source files that change later may differ from the loaded code
 
-__version__ = "0.4.0"
+__version__ = "0.5.0"
