@@ -1,8 +1,11 @@
 """Compare forecasting agents with their rivals and the optimum on real price series.
 
-Run it with ``python experiments/benchmarks/prices.py --data DIR``; docs/price_results.md lists the files.
-Without ``--data``, only the shipped series are used. Each finished seed is kept in ``--output``, so the same
-command resumes. Empty that folder after changing the code.
+Run it with ``python experiments/benchmarks/prices.py --data DIR``. Without ``--data``, only the shipped
+series are used. Each finished seed is kept in ``--output``, so the same command resumes. Empty that folder
+after changing the code.
+
+DIR holds the series of docs/price_results.md as NAME.csv.gz, with an hourly ``time`` in UTC, ``price`` and,
+for PJM, ``forecast``. demand_snowflake_2023.csv.gz has ``time``, ``team`` and ``vms``.
 """
 
 from __future__ import annotations
