@@ -1,7 +1,16 @@
 """Measure the saving from holding whole jobs, on public job logs.
 
-Run it with ``python experiments/benchmarks/holding.py --logs DIR``; docs/holding.md describes the files and
-the method. A backfilled schedule is chaotic, so each seed shifts every submission by up to a minute.
+Run it with ``python experiments/benchmarks/holding.py --logs DIR``; docs/holding.md describes the method.
+A backfilled schedule is chaotic, so each seed shifts every submission by up to a minute. DIR holds:
+
+- thetagpu.csv.gz, with a pool of 24 nodes: Argonne Leadership Computing Facility, in DIR-LAB/lumos.
+- KTH-SP2.swf.gz and HPC2N-2002-2.2-cln.swf.gz, with 100 and 240 CPUs: the Parallel Workloads Archive
+  (Feitelson, Tsafrir and Krakov, 2014); Lars Malinowsky and Åke Sandgren.
+- Earth_vcs/TEAM.csv.gz, with 856 GPUs: each team's cluster_sequence_vc.csv in
+  S-Lab-System-Group/HeliosArtifact (Hu et al., SC '21).
+
+Earth's jobs are rebuilt from four repeating weeks of counts, and only those of 8 GPUs or more wait. The
+counts do not say which job ends: "Earth" assumes the oldest, and "long jobs" the newest.
 """
 
 from __future__ import annotations

@@ -9,6 +9,12 @@ cannot run on this machine.
 - eviction: repeats the days that have miscounts, with ``--evict``.
 - namespaces: measures seconds and API requests per decision for 100 namespaces with 500 pods.
 - cgroups: repeats the days on four control groups. It needs root, and cgroup v2 with cpu and memory.
+
+In a day on Kubernetes, four teams join and leave, and `deploy` decides once a second. They run Deployments,
+Jobs and bare pods of 0.5 or 1 core. `deploy` is killed alone, with its clean-up process, and with that
+process followed by `clean`; then it is stopped normally. The recount race is more likely when the control
+plane is short of CPU, and other work shared its two cores during the manual's days and miscounts. Without
+``--evict``, the audit log showed no eviction request, although the account has that permission.
 """
 
 from __future__ import annotations

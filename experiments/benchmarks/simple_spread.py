@@ -6,7 +6,26 @@
 check: how far experiments/batched_spread.py is from mpe2 in the same states with the same actions.
 split: the CPU time of a training step, divided into the simulator, learning, and the adapter with acting.
 curves: the time from the start of the command until its training return has covered 90 % of the way from
-random play to the better final return, ours or --rival_return.
+random play to the better final return, ours or --rival_return. Returns are those of the training episodes,
+with sampled actions, averaged over the latest five iterations (1,280 episodes).
+
+The task is mpe2's simple_spread_v3: 3 agents, 5 actions and 25 steps. VMAS's own version has other forces,
+actions and rewards, so we train --config vmas_simple_spread with mpe2's rules from batched_spread.py. JaxMARL
+runs MPE_simple_spread_v3 with max_steps=24, which ends an episode after 25 steps. In 1,000 steps from mpe2's
+states with random actions, both matched its observations and rewards to within 0.0001.
+
+Both sides have a shared actor and critic with two tanh layers of 64 units each, no agent ids, 256
+environments, 25 steps per iteration, 3 epochs of 8 minibatches, a learning rate that falls linearly from
+0.005, gamma 0.9, lambda 0.8, a clip range of 0.2, an entropy bonus of 0.01 and a gradient norm of at most
+0.5. Ours also normalises observations and returns, bootstraps at the time limit, and lets the entropy bonus
+fall to 0; its times include validation and checkpoints. JaxMARL's clips the value loss. Times are wall-clock
+times. Both sides started together, each pinned to one core.
+
+This script does not run JaxMARL. Its figures are from version 0.2.0 with JAX 0.10.2: the unchanged make_train
+of baselines/IPPO/ippo_ff_mpe.py at commit c793d09, for one seed, without Hydra, Weights & Biases or a
+compilation cache. About 12 s of its start are imports. On seed 10, its own settings (16 environments, 128
+steps, 4 epochs of 4 minibatches, a rate of 0.00025, gamma 0.99, lambda 0.95) were at -22.9 after 107 s. Three
+settings with 64 environments learned no faster in wall-clock time than those above.
 """
 
 from __future__ import annotations

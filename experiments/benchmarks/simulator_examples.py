@@ -7,6 +7,23 @@
 Each example trains without and with neighbours, in a new process for each seed. All policies play the same
 test episodes. A result is kept in --output as soon as it is complete, so the same command continues a stopped
 one.
+
+The test has 20 episodes in cologne and 100 in cells, of which random and untrained agents play only the first
+2 and 20. A lead's interval combines Student's over seeds with that over episodes. The manual's CPU times are
+from a machine with 2 Xeon cores at 2 GHz.
+
+cologne has 8 signals and 2,046 trips, on libsumo in processes of its own, whose CPU time is included. Every
+ten seconds, a signal chooses its green phase. For each phase, it sees the vehicles that would pass, by
+distance up to 150 m, so it knows where they will turn. Its reward is the time that vehicles lose at it.
+greedy serves the most vehicles within 50 m. look_ahead also counts those up to 100 m, and favours moving
+ones. Neighbours are signals that trips pass one after the other. Episodes differ only in how the trips are
+driven.
+
+cells is mobile-small-ma-v0 of mobile-env, through its own MultiAgentEnv, and all phones are neighbours. The
+example seeds it, caches its path losses, and pays each phone its utility less what it costs the others.
+strongest_cell uses one cell. spare_cells adds any that no other phone uses. Stock RLlib's PPO gets the same
+environment, steps and settings, but does not normalise observations or returns. Its score is the better of
+its sampled and most likely actions.
 """
 
 from __future__ import annotations

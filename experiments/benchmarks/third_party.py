@@ -5,7 +5,12 @@
 
 Each task trains a configuration in rllib_configs/, in a new process for each seed. The best checkpoint then
 plays new episodes. A run's result is kept in --output as soon as it ends, so the same command continues a
-stopped one.
+stopped one. Empty that folder to measure changed code.
+
+The test has 1,000 episodes, except for RWARE with 64, and pong and the penalty game with 100. Tic-tac-toe's
+score is the mean of both sides. The manual's CPU times are from a machine with 2 AMD EPYC cores, or for pong
+with 2 Xeon cores at 2 GHz, and for tic-tac-toe with 2 faster ones. Pong's peak memory is that of seed 2.
+simulator_examples.py measures cologne and cells.
 """
 
 from __future__ import annotations
