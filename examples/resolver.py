@@ -6,7 +6,7 @@ Expect a table after about a minute. The resolver decides for the agents and the
 has a fairness near 0.6, against 0.97 with the default resolver.
 
 Requests and grants are (B, N, R): environments, agents, resources. ``capacity`` is (B, K, R), for the K
-``groups`` of agents that share a limit. docs/rllib.md has the rules.
+``groups`` of agents that share a limit. docs/coordination.md has the rules.
 """
 
 from typing import Any

@@ -35,7 +35,8 @@ def tables(page: str) -> list[list[list[str]]]:
 
 def test_indexes_link_to_every_page() -> None:
     pages = {*DOCS.rglob("*.md"), DOCS.parent / "cluster/README.md", DOCS.parent / "examples/README.md"}
-    rows = [row for index in ("README.md", "api.md") for table in tables(index) for row in table[1:]]
+    indexes = [*tables("README.md"), *tables("api.md"), tables("scenarios.md")[0]]
+    rows = [row for table in indexes for row in table[1:]]
     linked = {(DOCS / link).resolve() for row in rows for link in re.findall(r"\]\((.+)\)", row[0])}
     assert linked == pages - {DOCS / "README.md"}
 
