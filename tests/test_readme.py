@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import re
+import runpy
 import shlex
 from collections.abc import Iterator
 from contextlib import chdir
@@ -32,6 +33,7 @@ MANUAL = (
     "environments",
     "benchmarks",
     "python",
+    "coordination",
     "deployment",
     "holding",
     "measurements",
@@ -66,12 +68,24 @@ def commands(text: str) -> list[list[str]]:
 
 
 def test_readme_is_short() -> None:
-    assert len(TEXTS["README.md"].split()) < 800
+    assert len(TEXTS["README.md"].split()) < 900
 
 
 def test_examples_are_extracted_from_the_docs() -> None:
     assert len(BLOCKS) >= 10
     assert len(CUSTOM_EXAMPLES) == 1
+
+
+def test_readme_agents_run_from_a_file_and_talk(
+    ray_cluster: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (code,) = re.findall(r"```python\n(.*?)```", TEXTS["README.md"], re.DOTALL)
+    (counts,) = re.findall(r"# Messages: (.+)", code)
+    (tmp_path / "neighbours.py").write_text(code)
+    runpy.run_path(str(tmp_path / "neighbours.py"), run_name="__main__")
+    output = " ".join(capsys.readouterr().out.split())
+    assert f"Messages: {counts}, 0 dead" in output
+    assert "Fallbacks: none" in output
 
 
 @pytest.mark.slow
@@ -83,7 +97,7 @@ def test_quick_start_runs(
     exec(code, {"__name__": "__main__"})
     printed = capsys.readouterr().out
     # A trailing comment on a print call gives its expected output.
-    for expected in re.findall(r"^print\(.*\)  # ([\[(].*)$", code, re.MULTILINE):
+    for expected in re.findall(r"^print\(.*\)  # ([\[({].*)$", code, re.MULTILINE):
         assert expected in printed
 
 
@@ -198,9 +212,9 @@ def test_readme_commands_succeed_when_run_in_order(ray_cluster: Any, tmp_path: P
         "--config",
         "deploy",
         "--config",
-        "schedule",
-        "schedule",
         "--config",
+        "schedule",
+        "schedule",
         "--config",
         "plan",
     ]
