@@ -36,7 +36,7 @@ from camac_dra.environment.rewards.objective import Objective, drawn_weights
 from camac_dra.environment.rewards.reward import Preferences, Rewarder
 from camac_dra.environment.rewards.switching import switched_shares
 from camac_dra.environment.settings import environment_section, generators
-from camac_dra.environment.state import EnvironmentState, repeated
+from camac_dra.environment.state import EnvironmentState, Outcome, repeated
 from camac_dra.environment.step import Step, build_state
 from camac_dra.environment.topology import CurrentTopology, Topology
 from camac_dra.environment.vector_api import StepResult
@@ -304,6 +304,30 @@ class VectorEnvironment:
         if not (self.endless or self.whole_episodes):
             self._log.record("step_requests", clipped)
         return self._advance(clipped)
+
+    def end_episodes(
+        self, num_steps: int, requested: np.ndarray, granted: np.ndarray, outcome: Outcome
+    ) -> StepResult:
+        """End episodes that were played in place on the scenario's state, and return their total rewards.
+
+        The amounts (B, N, R) and the ``outcome`` are sums over the steps. The environment must be one that
+        `rewards_objective`, without prices, and its scenario must redefine utilisation and conflicts.
+        """
+        state = self.state
+        rewards = self._objective.values(state.price, granted, outcome)
+        check_finite("reward", rewards, self.agent_ids, state, outcome)
+        self._totals.add_outcome(outcome, granted, rewards)
+        self._totals.requested += requested
+        self._totals.reward += rewards.sum(axis=1)
+        self.state = build_state(self.dynamics, state.draw, num_steps, state.weights, state.world)
+        return self._build_result(rewards, self.present, True, {})
+
+    @property
+    def rewards_objective(self) -> bool:
+        """Whether an agent's reward is its own part of the objective, without credit, shaping or weights."""
+        is_shaped = self.switch_cost or self._reward_objective is not self._objective
+        is_replaced = self.config.reward_fn is not None or self.preferences is not None
+        return self.rewarder.credit == "individual" and not (is_shaped or is_replaced)
 
     def measures(self) -> list[dict[str, float]]:
         """Return the metrics of each environment's episode so far.

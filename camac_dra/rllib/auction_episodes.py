@@ -96,13 +96,14 @@ def conflict_columns(
         num_winners = np.bincount(conflict, bids.won)
         is_contested = (num_winners > 0) & (num_winners < np.bincount(conflict))
     rows = np.flatnonzero(is_contested[conflict])
-    rows = rows[np.lexsort((-bids.value[rows], conflict[rows]))]
+    # Complex numbers sort by their real part first. On nearly sorted bids, that is far faster than lexsort.
+    rows = rows[np.argsort(conflict[rows] - 1j * bids.value[rows], kind="stable")]
     last = np.searchsorted(conflict[rows], conflict[rows], side="right") - 1
     lower_bids = last - np.arange(len(rows))
     won = bids.won[rows]
     wins_so_far = np.cumsum(won)
     return {
-        Columns.OBS: bids.observation[rows],
+        Columns.OBS: bids.observation.take(rows, axis=0),
         SCORES: bids.score[rows],
         LOWER_BIDS: lower_bids,
         Columns.ACTIONS: won,

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import torch
@@ -22,6 +22,7 @@ from ray.rllib.utils.metrics import (
 )
 
 from camac_dra.environment.allocation.serving import requesters
+from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions, can_list_bids
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.boards import board_model_of
 from camac_dra.rllib.auction_episodes import (
@@ -39,6 +40,27 @@ from camac_dra.rllib.modules import BidderModule
 from camac_dra.rllib.ranking_check import check_ranking_decides
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
+
+
+class _Step(NamedTuple):
+    """The record of one step."""
+
+    bids: Bids
+    rows: np.ndarray | None  # of all agents, if they talk through boards
+
+
+class _Decision(NamedTuple):
+    """The Q bids of one step before their auctions; see `Bids` and `_Step`."""
+
+    observation: np.ndarray
+    rows: np.ndarray | None
+    score: np.ndarray
+    value: np.ndarray
+    amount: np.ndarray  # (Q,) the value as an action
+
+    def record(self, auction: np.ndarray, uses: np.ndarray, won: np.ndarray) -> _Step:
+        """Return the step's record, given the remaining fields of `Bids`."""
+        return _Step(Bids(auction, self.observation, self.score, self.value, uses, won), self.rows)
 
 
 class AuctionEnvRunner(ArrayEnvRunner):
@@ -109,19 +131,12 @@ class AuctionEnvRunner(ArrayEnvRunner):
         RLlib sizes batches and schedules by its own counters, which must not depend on the bids. There, an
         episode always counts as ``episode_length`` steps of all agents.
         """
-        steps: list[Bids] = []
-        rewards = []
-        rows_by_step = []
-        while not steps or core.state.time:  # the environment resets itself
-            step, reward, rows = self._step(core, explore)
-            rewards.append(reward)
-            steps.append(step)
-            if rows is not None:
-                rows_by_step.append(rows)
-        bids = Bids(*map(np.concatenate, zip(*steps, strict=True)))
+        play = self._play_listed if can_list_bids(core) else self._play_padded
+        steps, rewards = play(core, explore)
+        bids = Bids(*map(np.concatenate, zip(*(step.bids for step in steps), strict=True)))
         step_rows = None
-        if rows_by_step:
-            step_rows, spans = join_steps(rows_by_step, [step.observation for step in steps])
+        if rows_by_step := [step.rows for step in steps if step.rows is not None]:
+            step_rows, spans = join_steps(rows_by_step, [step.bids.observation for step in steps])
             bids.observation[:] = spans
         advantages = rollout_advantages(np.array(rewards), bids.auction, self._rollouts, self.config.gamma)
         if self.config.scale_by_problem or core.dynamics.has_uneven_returns:
@@ -133,38 +148,63 @@ class AuctionEnvRunner(ArrayEnvRunner):
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
         return AuctionEpisodes(columns, num_steps, self._policy, step_rows)
 
-    def _step(self, core: VectorEnvironment, explore: bool) -> tuple[Bids, np.ndarray, np.ndarray | None]:
-        """Hold one step's auctions. Return the bids, the team's rewards (B,) and, with boards, all rows."""
-        state = core.state
-        module = self.module[self._policy]
-        env_index, agent = requesters(state.offer.most)
-        is_present = core.present[env_index, agent]
-        bidders = env_index, agent = env_index[is_present], agent[is_present]
-        if board_model_of(module.actor) is None:
-            rows, observations = None, core.observations[bidders]
-        else:
-            rows, observations = pack_step(core.observations, env_index, agent)
-        scores = self._scores(module, observations, rows)
-        values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
-        actions = np.zeros((*core.present.shape, 1), np.float32)
-        actions[env_index, agent, 0] = module.actor.head.to_environment(torch.from_numpy(values))
-        if explore and core.config.has_custom_auction:
-            check_ranking_decides(core, actions[..., 0], self._noise)
-        result = self.env.step(actions)
-        self._track_episodes(result)
+    def _play_listed(self, core: VectorEnvironment, explore: bool) -> tuple[list[_Step], list[np.ndarray]]:
+        """Like `_play_padded`, for a shop that `can_list_bids`."""
+        steps, rewards = [], []
+        auctions = ListedAuctions(core)
+        one_hot = np.eye(core.num_resources, dtype=bool)
+        while not auctions.is_over:
+            env_index, agent, resource, _ = auctions.bids
+            auction = auctions.time * self.num_envs + env_index
+            decision = self._decide(auctions.observations(), env_index, agent, explore)
+            won = auctions.step(decision.amount)
+            steps.append(decision.record(auction, one_hot.take(resource, axis=0), won))
+        for result in auctions.results():
+            self.env.store_metrics(result)
+            self._track_episodes(result)
+            rewards.append(result.rewards.sum(axis=1))
+        return steps, rewards
 
-        limits = np.isfinite(state.capacity).any(axis=0)  # (K, R)
-        groups = core.constraints.membership.T[agent] > 0.0  # (Q, K)
-        uses = limits & groups[:, :, None] & (state.offer.most[bidders] > 0.0)[:, None]
-        bids = Bids(
-            auction=state.time * self.num_envs + env_index,
-            observation=observations,
-            score=scores,
-            value=values,
-            uses=uses.reshape(-1, limits.size),
-            won=result.info["grants"][bidders].any(axis=1),
-        )
-        return bids, result.rewards.sum(axis=1), rows
+    def _play_padded(self, core: VectorEnvironment, explore: bool) -> tuple[list[_Step], list[np.ndarray]]:
+        """Play to the end of the episodes. Return each step's record and the team's rewards (B,)."""
+        steps: list[_Step] = []
+        rewards = []
+        while not steps or core.state.time:  # the environment resets itself
+            state = core.state
+            env_index, agent = requesters(state.offer.most)
+            is_present = core.present[env_index, agent]
+            bidders = env_index, agent = env_index[is_present], agent[is_present]
+            decision = self._decide(core.observations, env_index, agent, explore)
+            actions = np.zeros((*core.present.shape, 1), np.float32)
+            actions[env_index, agent, 0] = decision.amount
+            if explore and core.config.has_custom_auction:
+                check_ranking_decides(core, actions[..., 0], self._noise)
+            result = self.env.step(actions)
+            self._track_episodes(result)
+
+            limits = np.isfinite(state.capacity).any(axis=0)  # (K, R)
+            groups = core.constraints.membership.T[agent] > 0.0  # (Q, K)
+            uses = limits & groups[:, :, None] & (state.offer.most[bidders] > 0.0)[:, None]
+            auction = state.time * self.num_envs + env_index
+            won = result.info["grants"][bidders].any(axis=1)
+            steps.append(decision.record(auction, uses.reshape(-1, limits.size), won))
+            rewards.append(result.rewards.sum(axis=1))
+        return steps, rewards
+
+    def _decide(
+        self, observations: np.ndarray, env_index: np.ndarray, agent: np.ndarray, explore: bool
+    ) -> _Decision:
+        """Return the bids of the Q listed agents, given everyone's ``observations`` (B, N, ...)."""
+        module = self.module[self._policy]
+        if board_model_of(module.actor) is None:
+            by_agent = observations.reshape(-1, *observations.shape[2:])
+            rows, own = None, by_agent.take(env_index * observations.shape[1] + agent, axis=0)
+        else:
+            rows, own = pack_step(observations, env_index, agent)
+        scores = self._scores(module, own, rows)
+        values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
+        amounts = module.actor.head.to_environment(torch.from_numpy(values))
+        return _Decision(own, rows, scores, values, amounts)
 
     def _log_returns(self, episodes: list[EpisodeSummary]) -> None:
         """Log one summary of the batch: RLlib takes longer to log each episode than it took to play."""

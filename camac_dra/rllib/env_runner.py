@@ -105,11 +105,15 @@ class ArrayEnv:
         self.failed = True
         result = self.core.step(actions)
         self.failed = False
+        self.store_metrics(result)
+        return result
+
+    def store_metrics(self, result: StepResult) -> None:
+        """Show callbacks the metrics of the episodes that ``result`` ended."""
         for index, env_index in enumerate(np.flatnonzero(result.done) if result.episodes else ()):
             self._stand_ins[env_index].episode_measures = result.episodes[index]
             if result.gave_way is not None:
                 self._stand_ins[env_index].gave_way = result.gave_way[index]
-        return result
 
     def restart(self, result: StepResult) -> None:
         """Reset a user's instances that ``result`` ended, which callbacks must see in their final state."""

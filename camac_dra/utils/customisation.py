@@ -16,6 +16,11 @@ def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[
     return [name for name in names if function_of(instance, name) is not getattr(base, name)]
 
 
+def has_replaced_methods(instance: Any) -> bool:
+    """Return whether any method of the class has been replaced on this instance."""
+    return any(inspect.isfunction(getattr(type(instance), name, None)) for name in vars(instance))
+
+
 def function_of(instance: Any, name: str) -> Any:
     """Return the function behind a bound method, or None if the attribute is anything else."""
     return getattr(getattr(instance, name, None), "__func__", None)

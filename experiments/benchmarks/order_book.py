@@ -1,4 +1,4 @@
-"""Measure the order book: random shops, two factories, published flexible shops, large books and workers.
+"""Measure the order book: random shops, two factories, published flexible shops and large books.
 
 Run it with ``python experiments/benchmarks/order_book.py [--books DIR] [--only PART ...] [--seeds S ...]
 [--output DIR] [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the output folder,
@@ -15,7 +15,6 @@ from functools import partial
 from pathlib import Path
 from statistics import fmean
 from tempfile import TemporaryDirectory
-from typing import cast
 
 import numpy as np
 from _intervals import with_interval
@@ -29,10 +28,8 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.rllib.runs import RLlibTraining
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate_held_out
-from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
@@ -44,7 +41,7 @@ UNSEEN_SEED = 2_000_000  # the shops of the default evaluation_seed served to ch
 FACTORIES = ("machining", "circuit_boards")
 LONG = ("--training.num_episodes", 15360)  # twice those of own_shop
 FLEXIBLE_TARGETS = {"rdata": 8.0, "edata": 11.0, "vdata": 3.5, "brandimarte": None}
-PARTS = ("random", "factories", "longer", "flexible", "history", "large", "workers")
+PARTS = ("random", "factories", "longer", "flexible", "history", "large")
 
 
 def column(results: list[Result], metric: str) -> np.ndarray:
@@ -247,37 +244,6 @@ class Benchmark(Resumable):
         }
         yield f"{cost(result)}; tardiness {tardiness}"
         yield target("MB", result["MB"], 2000)
-
-    def workers(self) -> Iterator[str]:
-        """Time the same iterations of ``order_book`` without workers and with two, in turns."""
-        speedups = []
-        for turn in range(1 if self.quick else 3):
-            alone, spread = (
-                self.stored(f"workers_{count}_{turn}", partial(self.iterate, count)) for count in (0, 2)
-            )
-            speedups.append(alone["s"] / spread["s"])
-            yield f"{alone['s']:.2f} s ({alone['serial']:.0%} serial) against {spread['s']:.2f} s"
-        yield f"speedup {with_interval(speedups, 2)}, aim 1.6"
-
-    def iterate(self, num_workers: int) -> Result:
-        """Return the seconds per iteration, and the share of them that is not sampling."""
-        with TemporaryDirectory() as folder:
-            settings = {"training.num_workers": num_workers, "training.output_dir": folder}
-            with Experiment.start(
-                build_config("order_book", settings | (QUICK if self.quick else {}))
-            ) as experiment:
-                experiment.algorithm.train()  # loads the compiled loops
-                seconds = sampling = 0.0
-                count = 1 if self.quick else 12
-                for _ in range(count):
-                    started = time.perf_counter()
-                    experiment.algorithm.train()
-                    seconds += time.perf_counter() - started
-                    if not num_workers:
-                        started = time.perf_counter()
-                        cast(RLlibTraining, experiment.algorithm).rllib.env_runner.sample(num_episodes=1)
-                        sampling += time.perf_counter() - started
-        return {"s": seconds / count, "serial": 1.0 - sampling / seconds}
 
 
 if __name__ == "__main__":

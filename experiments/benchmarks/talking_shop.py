@@ -1,4 +1,4 @@
-"""Measure the talking shop: Taillard's gaps with controls, lost notes and processes, size and speedups.
+"""Measure the talking shop: Taillard's gaps with controls, lost notes and processes, and size.
 
 Run it in the project's folder with ``python experiments/benchmarks/talking_shop.py [--only PART ...]
 [--seeds S ...] [--output DIR] [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import json
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -32,14 +31,13 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.allocation.schedules import gantt_chart, write_schedules
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.without_messages import WithoutMessages
-from camac_dra.training.experiment import Experiment
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.shop import Schedule
 
-PARTS = ("taillard", "controls", "full", "losses", "killed", "large", "speedup")
+PARTS = ("taillard", "controls", "full", "losses", "killed", "large")
 CONFIG = build_config("talking_shop")
 CONTROLS = "experiments.benchmarks._talking_controls"
 NO_COMPARISON = ("--training.evaluation_time_limit", "0")
@@ -52,7 +50,6 @@ COMMANDS = {
 }
 TEN_SHOPS = [name for name in BEST_KNOWN if name <= "ta10"]
 LOSSES = (0.0, 0.1, 0.3, 0.6, 1.0)
-SPEEDUPS = {"none": {}, "two workers": {"num_workers": 2}, "two learners": {"num_learners": 2}}
 
 
 def problem_with(**options: Any) -> EnvironmentConfig:
@@ -209,32 +206,6 @@ class Benchmark(Resumable):
         yield f"per decision, with the simulator: 100 orders {small}; 1,000 orders {large}"
         yield target("the ratio of the times", large["ms"] / small["ms"], 12.0)
         yield target("the ratio of the bytes", large["bytes"] / small["bytes"], 1.0)
-
-    def speedup(self) -> Iterator[str]:
-        """Time iterations of the same size with other processes, after some that are not counted."""
-
-        def measure(processes: dict[str, int]) -> Result:
-            training = {"output_dir": str(self.output / "speedup"), **processes}
-            config = build_config(
-                "talking_shop", {f"training.{name}": each for name, each in training.items()}
-            )
-            count = 1 if self.quick else 20
-            with Experiment.start(config) as experiment:
-                seconds = []
-                for _ in range(count + count // 5):
-                    started = time.perf_counter()
-                    experiment.loop.algorithm.train()
-                    seconds.append(time.perf_counter() - started)
-            return {"s": float(np.median(seconds[-count:]))}
-
-        pace = {
-            name: self.stored(f"speedup_{name.replace(' ', '_')}", partial(measure, processes))["s"]
-            for name, processes in list(SPEEDUPS.items())[: 1 if self.quick else None]
-        }
-        yield from (
-            f"{name}: {each:.2f} s per iteration, speedup {pace['none'] / each:.2f}"
-            for name, each in pace.items()
-        )
 
 
 if __name__ == "__main__":

@@ -59,22 +59,28 @@ with Experiment.start(build_config(*json.loads(sys.argv[1]))) as experiment:
 
 
 class Training:
-    """A training run in a subprocess, which is advanced one iteration at a time."""
+    """A training run in a subprocess, which is advanced one iteration at a time.
 
-    def __init__(self, source: Path, problem: str, folder: Path) -> None:
-        """Start the subprocess with the package in ``source``, and wait until it is ready."""
-        name, overrides, _ = PROBLEMS[problem]
+    Attributes:
+        seconds: the sums of the times that the program has printed after its iterations.
+        last_output: its output after the last iteration, once it is closed.
+    """
+
+    def __init__(
+        self, source: Path, name: str | None, overrides: dict[str, Any], folder: Path, program: str = TRAINING
+    ) -> None:
+        """Start ``program`` with the package in ``source`` and the configuration ``name``; wait for it."""
         overrides = {**overrides, "training.output_dir": str(folder), "training.time_limit": None}
         self._process = subprocess.Popen(
-            [sys.executable, "-c", TRAINING, json.dumps([name, overrides])],
+            [sys.executable, "-c", program, json.dumps([name, overrides])],
             cwd=source,
             env={**os.environ, "PYTHONPATH": str(source), "OMP_NUM_THREADS": "1"},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
         )
-        self._read_times()
-        self.seconds = np.zeros(len(PARTS))  # total CPU time so far
+        self.seconds = np.zeros_like(self._read_times())
+        self.last_output = ""
 
     def iterate(self) -> None:
         """Run one iteration, including validation and checkpointing if they are due."""
@@ -87,7 +93,7 @@ class Training:
 
     def close(self) -> None:
         """Stop the subprocess."""
-        self._process.communicate(timeout=60)
+        self.last_output = self._process.communicate(timeout=60)[0]
 
 
 def measure_ratios(problem: str, earlier: Path, iterations: int, folder: Path) -> np.ndarray:
@@ -95,7 +101,7 @@ def measure_ratios(problem: str, earlier: Path, iterations: int, folder: Path) -
     with ExitStack() as stack:
         trainings = []
         for source in (earlier, ROOT):
-            trainings.append(Training(source, problem, folder))
+            trainings.append(Training(source, *PROBLEMS[problem][:2], folder))
             stack.callback(trainings[-1].close)
         for iteration in range(iterations):
             for training in reversed(trainings) if iteration % 2 else trainings:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.state import EnvironmentState, StepOutcome
+from camac_dra.environment.state import EnvironmentState, Outcome, StepOutcome
 
 SERVED = 0.9  # share of its demand in an episode that an agent must get to count as served
 CONFLICT_TOLERANCE = 1e-9
@@ -99,13 +99,8 @@ class Totals:
 
     def add(self, state: EnvironmentState, step_outcome: StepOutcome, values: np.ndarray) -> None:
         """Add one step's amounts and the agents' objective ``values`` (B, N) to the running sums."""
-        outcome = step_outcome.outcome
         resolution = step_outcome.resolution
-        self.demanded += outcome.demanded
-        self.served += outcome.served
-        self.lost += outcome.lost
-        self.waiting += outcome.waiting
-        self.granted += resolution.grants
+        self.add_outcome(step_outcome.outcome, resolution.grants, values)
         requested = step_outcome.intended if step_outcome.intended.ndim == 3 else step_outcome.requests
         if self._auctions:
             np.add(self.requested, state.offer.most, out=self.requested, where=requested > 0.0)
@@ -115,6 +110,14 @@ class Totals:
             self.paid += state.price * resolution.grants
         self.capacity += state.capacity
         self.conflicts += resolution.overload > CONFLICT_TOLERANCE
+
+    def add_outcome(self, outcome: Outcome, grants: np.ndarray, values: np.ndarray) -> None:
+        """Add ``grants`` (B, N, R), their ``outcome`` and its ``values`` (B, N), of any number of steps."""
+        self.demanded += outcome.demanded
+        self.served += outcome.served
+        self.lost += outcome.lost
+        self.waiting += outcome.waiting
+        self.granted += grants
         self.efficiency += values
 
     def gave_way(self, unit: np.ndarray) -> np.ndarray:

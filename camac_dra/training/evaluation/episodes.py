@@ -21,6 +21,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
+from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario, has_plain_auctions
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
@@ -152,6 +153,8 @@ def evaluate(
     seed: int,
     preference: Mapping[str, float] | Sequence[float] | None = None,
     watch: StepCallback | None = None,
+    *,
+    part: range | None = None,
 ) -> EvaluationResult:
     """Run the first ``num_episodes`` episodes after ``reset(seed)``, and return their metrics.
 
@@ -168,6 +171,8 @@ def evaluate(
         preference: the weights of the objectives, used in all episodes. If None, the environment samples the
             weights. Passing weights does not otherwise change the episodes.
         watch: called after every step.
+        part: play only the episodes with these indices. The problem must be one that
+            `has_plain_auctions`.
 
     Raises:
         ConfigurationError: a setting is invalid, ``num_episodes`` is below 1, or ``preference`` is given
@@ -180,12 +185,15 @@ def evaluate(
     section = section.with_value("agreement", None)  # a central planner needs no agreement
     is_observed = watch is not None or getattr(policy, "reads_observations", True)
     make_env = VectorEnvironment if is_observed else UnobservedEnvironment
-    batches = dynamics_class(section).evaluation_batches(section, num_episodes)
+    batches = _batches(section, num_episodes, part)
     episodes: list[dict[str, float]] = []
     schedules: list[Schedule] = []
-    for index, (problem, size) in enumerate(batches):
-        env = make_env(problem, size, agreement=agreement, autoreset=False)
+    for position, (index, problem, played) in enumerate(batches):
+        env = make_env(problem, len(played), agreement=agreement, autoreset=False)
         env.whole_episodes = True
+        if played.start:
+            assert isinstance(env.dynamics, ShopScenario)
+            env.dynamics.num_skipped = played.start
         if preference is not None:
             env.set_preference(preference)
         env.reset(batch_seed(seed, index))
@@ -193,7 +201,7 @@ def evaluate(
         policy.begin(env)
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
         for share in _play(policy, env, watch, bookkeeper):
-            advance_stage((index + share) / len(batches))
+            advance_stage((position + share) / len(batches))
         episodes += env.measures()
         schedules += env.schedules
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
@@ -209,6 +217,24 @@ def evaluate(
         score_metric=_checked_score_metric(section, measures),
         **_communication_stats(policy, env),
     )
+
+
+def _batches(
+    section: EnvironmentConfig, num_episodes: int, part: range | None
+) -> list[tuple[int, EnvironmentConfig, range]]:
+    """Return the index and the problem of each batch that overlaps ``part``, and its episodes that do."""
+    scenario = dynamics_class(section)
+    if part is not None and not has_plain_auctions(section, scenario):
+        raise ConfigurationError("part: needs a built-in shop with its own resolver and reward. Omit it")
+    batches, start = [], 0
+    for index, (problem, size) in enumerate(scenario.evaluation_batches(section, num_episodes)):
+        played = (
+            range(size) if part is None else range(max(part.start - start, 0), min(part.stop - start, size))
+        )
+        if played or part is None:
+            batches.append((index, problem, played))
+        start += size
+    return batches
 
 
 def deciding_metric(problem: EnvironmentConfig) -> ScoreMetric:

@@ -68,9 +68,14 @@ def run_to_next_auction(world: World, winners: np.ndarray, min_bidders: int) -> 
     be bidders, at most one per machine. Even without any, the shop advances.
     """
     world = copied(world, "bidding")
+    run_in_place(world, winners, min_bidders)
+    return world
+
+
+def run_in_place(world: World, winners: np.ndarray, min_bidders: int) -> None:
+    """Like `run_to_next_auction`, but overwrite ``world``."""
     auctions = np.empty(world["free"].shape[1], _AUCTION)
     _run_shops(Floor.of(world), world["bidding"], winners, auctions, min_bidders)
-    return world
 
 
 @compiled

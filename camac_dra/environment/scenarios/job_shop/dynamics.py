@@ -18,20 +18,21 @@ from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
-from camac_dra.environment.scenarios.job_shop.auctions import open_shops, run_to_next_auction, view_of
+from camac_dra.environment.scenarios.job_shop.auctions import open_shops, run_in_place, view_of
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
+from camac_dra.environment.scenarios.job_shop.events import copied
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
 from camac_dra.environment.scenarios.job_shop.instances import Settings, machine_names
 from camac_dra.environment.scenarios.job_shop.own_route import NUM_ROUTE_COLUMNS, describe_routes
-from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
-from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
+from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList
+from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop
 
 
-class JobShop(ShopScenario):
+class JobShop(BiddingShop):
     """One agent per order and one resource per machine; the shops decide how many there are."""
 
     Settings: ClassVar[type[Section]] = Settings
@@ -99,9 +100,15 @@ class JobShop(ShopScenario):
             np.add.at(counts, (shop.order, shop.machine), 1.0)
         return shops, floor | {"operation_counts": operation_counts}  # (B, N, M)
 
+    def list_bids(self, world: World) -> BidList:
+        """Return the bids for the orders' next machines. Ties go to waiting orders, and then by index."""
+        orders = np.flatnonzero(world["bidding"])
+        env, agent = np.divmod(orders, self.num_agents)
+        return BidList(env, agent, world["machine"].take(orders), world["running"].take(orders).astype(int))
+
     def offer(self, world: World, draw: None) -> Offer:
-        """Let the bidders request their next machines. Ties go to waiting orders, and then by index."""
-        return Offer(at_next_machine(world, world["bidding"]), order=world["running"] * 1.0)
+        """Let the bidders request their next machines."""
+        return Offer(self._requests(world), order=world["running"] * 1.0)
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES` or the routes. The offer has neither, since baselines do not need them."""
@@ -111,21 +118,29 @@ class JobShop(ShopScenario):
         return describe_routes(shops, bidding, self.num_choices)
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Hand the machines to the winners, and advance to the next auction.
-
-        Demand is measured in operations, and a share of it that equals the gap is lost. All of it is booked
-        when the shop is done, so that every decision's return depends on the makespan alone.
-        """
-        winners = world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT)
-        after = run_to_next_auction(world, winners, min_bidders=1 if self._is_planned else 2)
+        """Return the result of `award` on a copy, and its `outcome`."""
+        after = copied(world, "bidding")
+        self.award(after, world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT))
         finished = np.flatnonzero(world["bidding"].any(axis=1) & ~after["bidding"].any(axis=1))
-        nothing = np.zeros(grants.shape)
+        return after, self.outcome(after, finished)
+
+    def award(self, world: World, winners: np.ndarray) -> None:
+        """Hand the machines to the winners, and advance to the next auction."""
+        run_in_place(world, winners, min_bidders=1 if self._is_planned else 2)
+
+    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+        """Measure demand in operations, and lose a share of it that equals the gap.
+
+        All of it is booked when the shop is done, so that every decision's return depends on the makespan
+        alone.
+        """
+        nothing = np.zeros(world["operation_counts"].shape)
         if not len(finished):
-            return after, Outcome(nothing, nothing, nothing, nothing)
-        served, lost = np.zeros((2, *grants.shape))
+            return Outcome(nothing, nothing, nothing, nothing)
+        served, lost = np.zeros((2, *nothing.shape))
         served[finished] = world["operation_counts"][finished]
-        lost[finished] = served[finished] * self.figures(after)["gap"][finished, None, None]
-        return after, Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
+        lost[finished] = served[finished] * self.figures(world)["gap"][finished, None, None]
+        return Outcome(demanded=served, served=served, waiting=nothing, lost=lost)
 
     def data_records(self) -> Records | None:
         """Return the shops of the file."""

@@ -1,14 +1,18 @@
-"""The common part of the scenarios that run on the floor of `events`."""
+"""The common part of the scenarios that run on the floor of `events`.
+
+Axes: B environments, N agents, R resources, Q bids.
+"""
 
 from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Sequence
+from typing import NamedTuple
 
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.dynamics import Dynamics, World
+from camac_dra.environment.dynamics import Dynamics, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.scenarios.job_shop.metrics import floor_metrics
@@ -24,8 +28,10 @@ class ShopScenario(Dynamics):
 
     Attributes:
         shops: those of the running episodes.
+        num_skipped: the episodes before these, if they are a part of a larger batch.
     """
 
+    num_skipped = 0
     makes_schedules = True
     shared_metrics = ("utilisation", "waited", "conflict_rate")
 
@@ -72,7 +78,8 @@ class ShopScenario(Dynamics):
         numbers = episode * self.num_envs + np.arange(self.num_envs)
         if self.settings.replays_file:
             numbers = self.choose_instances(len(self._file), rng, episode)
-        self.shops, world = self._open(numbers.tolist(), rng)
+        self.settings.draw(self._file, range(self.num_skipped), rng)  # advances the generator
+        self.shops, world = self._open((numbers + self.num_skipped).tolist(), rng)
         return world | {
             "best": np.array([shop.reference for shop in self.shops]),
             "gap_origin": np.array([shop.gap_origin for shop in self.shops]),
@@ -101,3 +108,50 @@ class ShopScenario(Dynamics):
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""
         return tuple(events.schedule_of(world, env, shop) for env, shop in enumerate(self.shops))
+
+
+class BidList(NamedTuple):
+    """The bids of one step, (Q,) each, sorted by environment and agent."""
+
+    env: np.ndarray
+    agent: np.ndarray
+    resource: np.ndarray
+    rank: np.ndarray  # the lowest wins a tie, and then the first agent
+
+
+class BiddingShop(ShopScenario):
+    """A shop whose step is also available as a list of bids; see `listed_auctions`."""
+
+    @abstractmethod
+    def list_bids(self, world: World) -> BidList:
+        """Return the bids that are due. A shop that is done has none."""
+
+    @abstractmethod
+    def award(self, world: World, winners: np.ndarray) -> None:
+        """Hand the machines to the ``winners`` (B, N), and advance ``world`` to the next bids, in place."""
+
+    @abstractmethod
+    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+        """Return the outcome of the step that ends the shops with the indices ``finished``."""
+
+    def _requests(self, world: World) -> np.ndarray:
+        """Return the list of bids as maximum requests (B, N, R)."""
+        bids = self.list_bids(world)
+        most = np.zeros((len(world["clock"]), self.num_agents, self.num_resources))
+        most[bids.env, bids.agent, bids.resource] = 1.0
+        return most
+
+
+def has_plain_auctions(problem: EnvironmentConfig, scenario: type[Dynamics]) -> bool:
+    """Return whether a built-in shop runs with its own observations, resolver and reward.
+
+    An episode then depends on nothing but its shop and the bids. A user's subclass may change any of that.
+    """
+    return (
+        BiddingShop in scenario.__bases__
+        and problem.observation_type == "field"
+        and problem.mechanism == "highest_bid"
+        and problem.agreement is None
+        and problem.reward_function == "efficiency"
+        and problem.reward_fn is None
+    )

@@ -3,28 +3,59 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from functools import partial
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
+
+import numpy as np
 
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
+from camac_dra.environment.scenarios.job_shop.scenario import has_plain_auctions
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
+from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
-from camac_dra.training.evaluation.episodes import EvaluationResult
+from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.training.evaluation.tasks.task import BaselineKind
+from camac_dra.training.evaluation.workers.spreading import Planned, can_send, current_queue
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison
+    from camac_dra.training.evaluation.third_party.competition import Champion
 
 
 class SchedulingTask(AllocationTask):
     """Orders bid for machines. Best known makespans, or lower bounds, take the place of the optimum."""
+
+    def plan_score(
+        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
+    ) -> Planned[tuple[dict[str, float], float]]:
+        """Give each worker a part of the shops, unless a result could depend on the division."""
+        from camac_dra.models.acting import MOST_LIKELY, JointPolicy
+
+        problem = self.config.environment
+        scenario = dynamics_class(problem)
+        is_greedy = type(policy) is JointPolicy and policy.action_mode == MOST_LIKELY
+        job = partial(_evaluate_part, policy, self.config, num_episodes, seed)
+        queue = current_queue()
+        if queue is None or not (is_greedy and has_plain_auctions(problem, scenario) and can_send(job)):
+            return super().plan_score(policy, num_episodes, seed, champion)
+        count = sum(size for _, size in scenario.evaluation_batches(problem, num_episodes))
+        bounds = sorted({count * worker // queue.num_workers for worker in range(queue.num_workers + 1)})
+        parts = queue.submit(job, list(pairwise(bounds)))
+
+        def score() -> tuple[dict[str, float], float]:
+            result = _joined(parts())
+            return result.means(), self._checkpoint_score(result)
+
+        return score
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the latest validation's result. On random shops, a gap refers to a lower bound."""
@@ -116,6 +147,18 @@ class OrderBookTask(SchedulingTask):
                 f"{self.config.learns}. Use --config order_book"
             )
         super().check_env(env)
+
+
+def _evaluate_part(
+    policy: RequestPolicy, config: Config, num_episodes: int, seed: int, start: int, stop: int
+) -> EvaluationResult:
+    """Return the metrics of some of the episodes, without their bulky schedules."""
+    return replace(evaluate(policy, config, num_episodes, seed, part=range(start, stop)), schedules=())
+
+
+def _joined(parts: Sequence[EvaluationResult]) -> EvaluationResult:
+    episodes = {name: np.concatenate([part.episodes[name] for part in parts]) for name in parts[0].episodes}
+    return replace(parts[0], episodes=episodes)
 
 
 def _options(problem: EnvironmentConfig) -> Any:

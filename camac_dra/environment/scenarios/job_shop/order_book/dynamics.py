@@ -22,7 +22,7 @@ from camac_dra.environment.scenarios.job_shop.order_book.features import FEATURE
 from camac_dra.environment.scenarios.job_shop.order_book.metrics import objective, order_metrics
 from camac_dra.environment.scenarios.job_shop.order_book.settings import Settings
 from camac_dra.environment.scenarios.job_shop.order_book.survey import Book
-from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
+from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.schema.base import Section
@@ -36,7 +36,7 @@ _MAX_TRAINING_AGENTS = 32  # in a large batch, spare agents cost more than furth
 _CHANCE_MATCHES = 2  # consecutive orders that two files may have in common by chance
 
 
-class OrderBook(ShopScenario):
+class OrderBook(BiddingShop):
     """A shop with releases, due dates, a choice of machines and set-ups."""
 
     Settings: ClassVar[type[Section]] = Settings
@@ -112,10 +112,16 @@ class OrderBook(ShopScenario):
         world = auctions.open_book(shops, real_times, self.settings.sigma)
         return shops, world | {"num_operations": (world["length"] - world["begun"]).sum(axis=1).clip(1)}
 
-    def offer(self, world: World, draw: None) -> Offer:
-        """Let the round's bidders request the machine. Ties go to the earliest due date."""
+    def list_bids(self, world: World) -> BidList:
+        """Return the round's bids for the machine. Ties go to the earliest due date, by index."""
         remaining = world["auction"]["num_bids"] - world["auction"]["first"]  # (B,)
-        return Offer((np.arange(self.num_agents) < remaining[:, None]).astype(float)[..., None])
+        is_seated = np.arange(self.num_agents) < remaining[:, None]
+        env, agent = np.divmod(np.flatnonzero(is_seated), self.num_agents)
+        return BidList(env, agent, resource=np.zeros_like(env), rank=np.zeros_like(env))
+
+    def offer(self, world: World, draw: None) -> Offer:
+        """Let the round's bidders request the machine."""
+        return Offer(self._requests(world))
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
@@ -126,17 +132,22 @@ class OrderBook(ShopScenario):
         return self.settle_in_place(auctions.copied(world), draw, grants)
 
     def settle_in_place(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Hand the machine to the winner, and advance to the next round.
-
-        The team's reward comes when the shop is done: minus the objective per order, in mean operation times.
-        """
+        """Return the result of `award`, and its `outcome`."""
         was_open = world["auction"]["num_bids"] > 0
-        auctions.settle_rounds(Floor.of(world), Book.of(world), grants[..., 0] > FULL_GRANT, self._is_planned)
-        nothing, lost = np.zeros((2, *grants.shape))
-        if len(done := np.flatnonzero(was_open & (world["auction"]["num_bids"] == 0))):
-            cost = objective(world, done) / world["num_released"][done] / world["mean"][done]
-            lost[done] = cost[:, None, None] * self.constraints.unit / self.num_agents
-        return world, Outcome(nothing, nothing, nothing, lost)
+        self.award(world, grants[..., 0] > FULL_GRANT)
+        return world, self.outcome(world, np.flatnonzero(was_open & (world["auction"]["num_bids"] == 0)))
+
+    def award(self, world: World, winners: np.ndarray) -> None:
+        """Hand the machine to the winner, and advance to the next round."""
+        auctions.settle_rounds(Floor.of(world), Book.of(world), winners, self._is_planned)
+
+    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+        """Give the team its only reward: minus the objective per order, in mean operation times."""
+        nothing, lost = np.zeros((2, len(world["clock"]), self.num_agents, self.num_resources))
+        if len(finished):
+            cost = objective(world, finished) / world["num_released"][finished] / world["mean"][finished]
+            lost[finished] = cost[:, None, None] * self.constraints.unit / self.num_agents
+        return Outcome(nothing, nothing, nothing, lost)
 
     def elapsed(self, world: World, time: int) -> int:
         """Count the operations that have started, since the number of auctions depends on the bids."""

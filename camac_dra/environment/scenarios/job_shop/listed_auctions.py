@@ -1,0 +1,103 @@
+"""Whole episodes of a built-in shop, played on the list of each step's bids.
+
+`VectorEnvironment.step` passes requests, grants and outcomes for every pair of an order and a machine,
+although few orders bid. `ListedAuctions` gives the same winners, rewards and metrics without those arrays.
+
+Axes: T steps, B environments, N agents, R resources, Q bids.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+import numpy as np
+
+from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, has_plain_auctions
+from camac_dra.environment.vector_api import StepResult
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.compilation import compiled
+from camac_dra.utils.customisation import has_replaced_methods
+
+_NO_BID = -1
+
+
+def can_list_bids(env: VectorEnvironment) -> bool:
+    """Return whether `ListedAuctions` would skip neither a user's code nor a setting of ``env``."""
+    return (
+        type(env) is VectorEnvironment
+        and has_plain_auctions(env.config, type(env.dynamics))
+        and env.rewards_objective
+        and env.agreement is None
+        and not any(map(has_replaced_methods, (env, env.dynamics, env.rewarder)))
+    )
+
+
+class ListedAuctions:
+    """The episodes that an environment has just begun. It is up to date again only after `results`.
+
+    Attributes:
+        bids: those of the current step.
+        time: the number of steps so far.
+    """
+
+    def __init__(self, env: VectorEnvironment) -> None:
+        """Take over an environment that `can_list_bids`."""
+        assert isinstance(env.dynamics, BiddingShop)
+        self._env = env
+        self._shop = env.dynamics
+        self._world = env.state.world
+        self._requested, self._granted = np.zeros((2, env.num_envs, env.num_agents, env.num_resources))
+        self._last_step = np.full(env.num_envs, _NO_BID)  # (B,) in which each shop had a bid
+        self.bids = self._shop.list_bids(self._world)
+        self.time = 0
+
+    @property
+    def is_over(self) -> bool:
+        """Whether every shop is done, which takes at least one step."""
+        return self.time > 0 and not len(self.bids.env)
+
+    def observations(self) -> np.ndarray:
+        """Return the observations (B, N, ...) of the current step."""
+        features = self._shop.features(self._env.state)  # whose world changes in place
+        assert features is not None
+        return features
+
+    def step(self, amounts: np.ndarray) -> np.ndarray:
+        """Award each machine as ``highest_bid`` does, given the bids' ``amounts`` (Q,). Return who won."""
+        winners = np.zeros(self._requested.shape[:2], bool)
+        won = _hold_auctions(self.bids, amounts, winners, self._requested, self._granted)
+        self._shop.award(self._world, winners)
+        self._last_step[self.bids.env] = self.time
+        self.bids = self._shop.list_bids(self._world)
+        self.time += 1
+        return won
+
+    def results(self) -> Iterator[StepResult]:
+        """End the episodes, and yield the rewards of each step. The last result also has the metrics."""
+        outcome = self._shop.outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))
+        final = self._env.end_episodes(self.time, self._requested, self._granted, outcome)
+        goes_on = np.zeros_like(final.done)
+        earlier = replace(final, truncated=goes_on, done=goes_on, episodes=[])
+        for time in range(self.time):
+            rewards = np.where((self._last_step == time)[:, None], final.rewards, 0.0)
+            yield replace(final if time == self.time - 1 else earlier, rewards=rewards)
+
+
+@compiled
+def _hold_auctions(
+    bids: BidList, amounts: np.ndarray, winners: np.ndarray, requested: np.ndarray, granted: np.ndarray
+) -> np.ndarray:
+    """Return which bids (Q,) win. Mark the ``winners`` (B, N), and count bids and wins (B, N, R)."""
+    leaders = np.full((len(requested), requested.shape[2]), _NO_BID)
+    for bid, env in enumerate(bids.env):
+        requested[env, bids.agent[bid], bids.resource[bid]] += 1.0
+        leader = leaders[env, bids.resource[bid]]
+        if leader == _NO_BID or (amounts[bid], -bids.rank[bid]) > (amounts[leader], -bids.rank[leader]):
+            leaders[env, bids.resource[bid]] = bid
+    won = np.zeros(len(amounts), np.bool_)
+    for bid in leaders.ravel():
+        if bid != _NO_BID:
+            won[bid] = winners[bids.env[bid], bids.agent[bid]] = True
+            granted[bids.env[bid], bids.agent[bid], bids.resource[bid]] += 1.0
+    return won
