@@ -43,7 +43,7 @@ class LearningResult:
         """Return a sentence with the numbers of attempted and accepted updates."""
         if not self.updates:
             return "no updates yet; the first update needs a full day of decisions, and work that can wait"
-        counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
+        counts = f"{self.updates:,} updates, of which the update check accepted {self.accepted:,}"
         if self.accepted:
             return counts
         return (
