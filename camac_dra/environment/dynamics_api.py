@@ -246,7 +246,8 @@ class Dynamics(ABC):
     def settle_in_place(self, world: World, draw: Any, grants: np.ndarray) -> tuple[World, Outcome]:
         """Like `settle`, but free to overwrite ``world``. Override it if a copy costs more than the step.
 
-        The environment calls it with ``whole_episodes``, unless marginal credit re-runs the step.
+        The environment calls it with ``whole_episodes``, unless marginal credit re-runs the step, or a
+        subclass overrides only `settle`.
         """
         return self.settle(world, draw, grants)
 

@@ -12,7 +12,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.allocation.market import clear_market
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.state import EnvironmentState, Offer, StepOutcome, World, repeated
+from camac_dra.environment.state import EnvironmentState, Offer, Outcome, StepOutcome, World, repeated
 
 ZERO_PRICE = np.zeros((1, 1, 1))  # a zero price that broadcasts to (B, N, R)
 
@@ -125,6 +125,15 @@ class Step:
         else:
             agreed = requests if self.agree is None else self.agree(requests, repeats)
         resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)
-        settle = self.dynamics.settle_in_place if in_place else self.dynamics.settle
-        settled = settle(world, draw, resolution.grants)
+        settled = _settle_method(self.dynamics, in_place)(world, draw, resolution.grants)
         return StepOutcome(requests, agreed, resolution, *settled, paid)
+
+
+def _settle_method(dynamics: Dynamics, in_place: bool) -> Callable[..., tuple[World, Outcome]]:
+    """Return `Dynamics.settle_in_place` if allowed, unless that would skip an override of ``settle``."""
+    for owner in (dynamics, *type(dynamics).__mro__) if in_place else ():
+        if "settle_in_place" in vars(owner):
+            return dynamics.settle_in_place
+        if "settle" in vars(owner):
+            break
+    return dynamics.settle

@@ -305,30 +305,6 @@ class VectorEnvironment:
             self._log.record("step_requests", clipped)
         return self._advance(clipped)
 
-    def end_episodes(
-        self, num_steps: int, requested: np.ndarray, granted: np.ndarray, outcome: Outcome
-    ) -> StepResult:
-        """End episodes that were played in place on the scenario's state, and return their total rewards.
-
-        The amounts (B, N, R) and the ``outcome`` are sums over the steps. The environment must be one that
-        `rewards_objective`, without prices, and its scenario must redefine utilisation and conflicts.
-        """
-        state = self.state
-        rewards = self._objective.values(state.price, granted, outcome)
-        check_finite("reward", rewards, self.agent_ids, state, outcome)
-        self._totals.add_outcome(outcome, granted, rewards)
-        self._totals.requested += requested
-        self._totals.reward += rewards.sum(axis=1)
-        self.state = build_state(self.dynamics, state.draw, num_steps, state.weights, state.world)
-        return self._build_result(rewards, self.present, True, {})
-
-    @property
-    def rewards_objective(self) -> bool:
-        """Whether an agent's reward is its own part of the objective, without credit, shaping or weights."""
-        is_shaped = self.switch_cost or self._reward_objective is not self._objective
-        is_replaced = self.config.reward_fn is not None or self.preferences is not None
-        return self.rewarder.credit == "individual" and not (is_shaped or is_replaced)
-
     def measures(self) -> list[dict[str, float]]:
         """Return the metrics of each environment's episode so far.
 
@@ -620,6 +596,31 @@ def skip_played_instances(env: object, env_steps: int) -> None:
     """Have a scenario go on in its file where a run of ``env_steps`` left off, also after a seeded reset."""
     if isinstance(env, VectorEnvironment):
         env._episode = env._first_episode = math.ceil(env_steps / (env.num_envs * env.episode_length))
+
+
+def has_plain_rewards(env: VectorEnvironment) -> bool:
+    """Return whether an agent's reward is its own part of the objective, without credit or shaping."""
+    is_shaped = env.switch_cost or env._reward_objective is not env._objective
+    is_replaced = env.config.reward_fn is not None or env.preferences is not None
+    return env.rewarder.credit == "individual" and not (is_shaped or is_replaced)
+
+
+def end_episodes(
+    env: VectorEnvironment, num_steps: int, requested: np.ndarray, granted: np.ndarray, outcome: Outcome
+) -> StepResult:
+    """End episodes that were played in place on a shop's state, and return their total rewards.
+
+    The amounts (B, N, R) and the ``outcome`` are sums over the steps. ``env`` must be one that
+    `has_plain_rewards`.
+    """
+    state = env.state
+    rewards = env._objective.values(state.price, granted, outcome)
+    check_finite("reward", rewards, env.agent_ids, state, outcome)
+    env._totals.add_outcome(outcome, granted, rewards)
+    env._totals.requested += requested
+    env._totals.reward += rewards.sum(axis=1)
+    env.state = build_state(env.dynamics, state.draw, num_steps, state.weights, state.world)
+    return env._build_result(rewards, env.present, True, {})
 
 
 def _check_num_envs(num_envs: int, alike: int) -> None:

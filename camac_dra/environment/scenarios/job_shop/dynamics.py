@@ -137,7 +137,7 @@ class JobShop(BiddingShop):
         nothing = np.zeros(world["operation_counts"].shape)
         if not len(finished):
             return Outcome(nothing, nothing, nothing, nothing)
-        served, lost = np.zeros((2, *nothing.shape))
+        served, lost = np.zeros_like(nothing), np.zeros_like(nothing)
         served[finished] = world["operation_counts"][finished]
         lost[finished] = served[finished] * self.figures(world)["gap"][finished, None, None]
         return Outcome(demanded=served, served=served, waiting=nothing, lost=lost)

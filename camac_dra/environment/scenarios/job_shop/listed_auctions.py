@@ -15,7 +15,7 @@ import numpy as np
 
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, has_plain_auctions
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.vector_environment import VectorEnvironment, end_episodes, has_plain_rewards
 from camac_dra.utils.compilation import compiled
 from camac_dra.utils.customisation import has_replaced_methods
 
@@ -27,7 +27,7 @@ def can_list_bids(env: VectorEnvironment) -> bool:
     return (
         type(env) is VectorEnvironment
         and has_plain_auctions(env.config, type(env.dynamics))
-        and env.rewards_objective
+        and has_plain_rewards(env)
         and env.agreement is None
         and not any(map(has_replaced_methods, (env, env.dynamics, env.rewarder)))
     )
@@ -76,7 +76,7 @@ class ListedAuctions:
     def results(self) -> Iterator[StepResult]:
         """End the episodes, and yield the rewards of each step. The last result also has the metrics."""
         outcome = self._shop.outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))
-        final = self._env.end_episodes(self.time, self._requested, self._granted, outcome)
+        final = end_episodes(self._env, self.time, self._requested, self._granted, outcome)
         goes_on = np.zeros_like(final.done)
         earlier = replace(final, truncated=goes_on, done=goes_on, episodes=[])
         for time in range(self.time):

@@ -1,0 +1,78 @@
+"""Workers divide a shop's validation, with the results of one process."""
+
+import numpy as np
+import pytest
+
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.evaluation.comparison import validate
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.tasks import scheduling
+from camac_dra.training.evaluation.workers.spreading import spreading
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from tests.training.test_spreading import actors  # noqa: F401 (a fixture)
+
+OPTIONS = "environment.dynamics.options"
+RANDOM_SHOPS = {f"{OPTIONS}.shapes": [[6, 4], [3, 5]], f"{OPTIONS}.sigma": 0.3}
+FILE = {f"{OPTIONS}.orders": "builtin:job_shop/taillard.csv.gz", f"{OPTIONS}.sigma": 0.3}
+BOOKS = {f"{OPTIONS}.sizes": [40, 25], f"{OPTIONS}.sigma": 0.3, "training.evaluation_episodes": 7}
+
+
+@pytest.mark.parametrize(
+    ("name", "changes", "rule"),
+    [
+        ("job_shop", RANDOM_SHOPS, "spt"),
+        ("job_shop", FILE, "spt"),
+        ("order_book", BOOKS, "edd"),
+        (
+            "order_book",
+            BOOKS | {f"{OPTIONS}.orders": "examples/history.csv", f"{OPTIONS}.half": "earlier"},
+            "edd",
+        ),
+    ],
+    ids=["random shops", "two batches of a file", "random books", "history"],
+)
+def test_parts_are_the_episodes_of_the_whole(root, monkeypatch, name, changes, rule):
+    monkeypatch.chdir(root)
+    config = build_config(name, changes)
+
+    def play(part=None):
+        return evaluate(make_heuristic(rule, config), config, 13, 5, part=part).episodes
+
+    whole = play()
+    parts = [play(part) for part in (range(4), range(4, 12), range(12, 13))]
+    assert len(set(whole["makespan"])) == 13
+    for metric, values in whole.items():
+        np.testing.assert_allclose(np.concatenate([part[metric] for part in parts]), values, rtol=1e-12)
+
+
+def one_point(agent_id, allocation, resources):
+    return 1.0
+
+
+def test_part_is_refused_if_the_batch_could_change_its_result():
+    config = build_config("job_shop", RANDOM_SHOPS | {"environment.reward_fn": f"{__name__}.one_point"})
+    with pytest.raises(ConfigurationError, match="part: needs a built-in shop"):
+        evaluate(make_heuristic("spt", config), config, 4, 0, part=range(2))
+
+
+@pytest.mark.parametrize("num_workers", [2, 9])
+def test_workers_validate_as_one_process_does(actors, monkeypatch, num_workers):  # noqa: F811
+    config = build_config("order_book", BOOKS)
+    policy = load_policy("builtin:order_book")
+    expected = validate(config, policy)
+    monkeypatch.setattr(scheduling, "evaluate", lambda *_, **__: pytest.fail("played in the main process"))
+    monkeypatch.setattr(scheduling.AllocationTask, "score", lambda *_: pytest.fail("played undivided"))
+    with spreading(num_workers, lambda: actors):
+        divided = validate(config, policy)
+    assert divided.pop("action_mode") == expected.pop("action_mode")
+    assert divided == pytest.approx(expected, rel=1e-12)
+
+
+def test_own_reward_is_validated_undivided():
+    config = build_config("order_book", BOOKS | {"environment.reward_fn": f"{__name__}.one_point"})
+    policy = load_policy("builtin:order_book")
+    expected = validate(config, policy)
+    with spreading(2, list):
+        assert validate(config, policy) == expected
