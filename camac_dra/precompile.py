@@ -5,7 +5,10 @@ from __future__ import annotations
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
+import numpy as np
+
 from camac_dra.environment.scenarios.job_shop.baselines import TabuPlanner
+from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, LocalSearch
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.applications import load_entry_point
@@ -23,7 +26,10 @@ def _compile_job_shop() -> None:
     env.reset()
     TabuPlanner().begin(env)
     env.step_requests(env.state.offer.most)
-    VectorEnvironment(build_config("talking_shop").environment).reset()
+    env = VectorEnvironment(build_config("talking_shop").environment)
+    env.reset()
+    auctions = ListedAuctions(env)
+    auctions.step(np.ones(len(auctions.bids.env), np.float32))
 
 
 def _compile_order_book() -> None:

@@ -39,6 +39,7 @@ from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_rese
 from camac_dra.rllib.modules import BidderModule
 from camac_dra.rllib.ranking_check import check_ranking_decides
 from camac_dra.rllib.running import EpisodeSummary
+from camac_dra.utils.customisation import has_replaced_methods
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 
@@ -131,8 +132,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         RLlib sizes batches and schedules by its own counters, which must not depend on the bids. There, an
         episode always counts as ``episode_length`` steps of all agents.
         """
-        play = self._play_listed if can_list_bids(core) else self._play_padded
-        steps, rewards = play(core, explore)
+        is_listed = can_list_bids(core) and not has_replaced_methods(self.env)
+        steps, rewards = (self._play_listed if is_listed else self._play_padded)(core, explore)
         bids = Bids(*map(np.concatenate, zip(*(step.bids for step in steps), strict=True)))
         step_rows = None
         if rows_by_step := [step.rows for step in steps if step.rows is not None]:
@@ -157,9 +158,12 @@ class AuctionEnvRunner(ArrayEnvRunner):
             env_index, agent, resource, _ = auctions.bids
             auction = auctions.time * self.num_envs + env_index
             decision = self._decide(auctions.observations(), env_index, agent, explore)
-            won = auctions.step(decision.amount)
+            with self.env.noting_failure():
+                won = auctions.step(decision.amount)
             steps.append(decision.record(auction, one_hot.take(resource, axis=0), won))
-        for result in auctions.results():
+        with self.env.noting_failure():
+            results = auctions.results()
+        for result in results:
             self.env.store_metrics(result)
             self._track_episodes(result)
             rewards.append(result.rewards.sum(axis=1))

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -93,18 +94,22 @@ class ArrayEnv:
         if not vectorized:
             core.defer_resets()
 
+    @contextmanager
+    def noting_failure(self) -> Iterator[None]:
+        """Set ``failed`` if the block, which runs the environment's code, raises an exception."""
+        self.failed = True
+        yield
+        self.failed = False
+
     def reset(self, seed: int | None) -> np.ndarray:
         """Start new episodes, and return their observations (B, N, ...)."""
-        self.failed = True
-        observations = self.core.reset(seed)
-        self.failed = False
-        return observations
+        with self.noting_failure():
+            return self.core.reset(seed)
 
     def step(self, actions: np.ndarray) -> StepResult:
         """Advance all environments, and store the metrics of finished episodes."""
-        self.failed = True
-        result = self.core.step(actions)
-        self.failed = False
+        with self.noting_failure():
+            result = self.core.step(actions)
         self.store_metrics(result)
         return result
 
@@ -118,9 +123,8 @@ class ArrayEnv:
     def restart(self, result: StepResult) -> None:
         """Reset a user's instances that ``result`` ended, which callbacks must see in their final state."""
         if self._restart is not None and result.done.any():
-            self.failed = True
-            self._restart(result)
-            self.failed = False
+            with self.noting_failure():
+                self._restart(result)
 
 
 class ArrayEnvRunner(ReportingEnvRunner):

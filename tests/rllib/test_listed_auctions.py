@@ -30,11 +30,12 @@ def configuration(name, changes=()):
 def environment(config):
     env = VectorEnvironment(config.environment, 4, 0)
     env.rewarder.credit = "individual"
+    env.whole_episodes = True
     env.reset()
     return env
 
 
-def sampled(config, *, explore=True, ties=False):
+def sampled(config, *, explore=True, ties=False, prepare=lambda env: None):
     """Return the samples of two batches of episodes, and everything that a callback sees of them."""
     seen = []
 
@@ -55,12 +56,14 @@ def sampled(config, *, explore=True, ties=False):
         .callbacks(Watcher)
         .env_runners(num_env_runners=0, num_envs_per_env_runner=24)
         .training(gamma=0.9, rollouts_per_problem=4)
+        .fault_tolerance(restart_failed_sub_environments=True)
         .debugging(seed=0)
     )
     torch.manual_seed(0)
     runner = AuctionEnvRunner(config=settings)
     for weight in next(iter(runner.module.values())).parameters() if ties else ():
         weight.data.zero_()
+    prepare(runner.env)
     batches = runner.sample(num_episodes=48, explore=explore)
     runner.stop()
     return [(batch.columns, batch.step_rows) for batch in batches], seen
@@ -147,6 +150,9 @@ def test_other_resolver_or_reward_takes_the_general_step(name, changes):
         lambda env: setattr(env, "step", env.step),
         lambda env: setattr(env.dynamics, "settle", env.dynamics.settle),
         lambda env: setattr(env.rewarder, "rewards", env.rewarder.rewards),
+        lambda env: setattr(env, "episode_length", 20),
+        lambda env: setattr(env, "whole_episodes", False),
+        lambda env: setattr(env.rewarder, "__class__", type("Own", (type(env.rewarder),), {})),
         lambda env: setattr(env, "__class__", type("Own", (VectorEnvironment,), {})),
     ],
 )
@@ -154,3 +160,25 @@ def test_change_by_a_callback_takes_the_general_step(change):
     env = environment(configuration("job_shop"))
     change(env)
     assert not can_list_bids(env)
+
+
+def test_wrapper_around_the_runners_step_sees_every_bid():
+    counts = []
+
+    def wrap(env):
+        step = env.step
+        env.step = lambda actions: (counts.append(np.count_nonzero(actions)), step(actions))[1]
+
+    batches, _ = sampled(configuration("job_shop"), prepare=wrap)
+    assert sum(counts) >= sum(len(columns["obs"]) for columns, _ in batches) > 0
+
+
+@pytest.mark.parametrize("method", ["award", "outcome"])
+def test_failed_shop_is_restarted(monkeypatch, caplog, method):
+    def fail_once(*_):
+        monkeypatch.undo()
+        raise RuntimeError("a passing fault")
+
+    monkeypatch.setattr(JobShop, method, fail_once)
+    assert len(sampled(configuration("job_shop"))[0]) == 2
+    assert "an environment failed" in caplog.text

@@ -76,3 +76,10 @@ def test_own_reward_is_validated_undivided():
     expected = validate(config, policy)
     with spreading(2, list):
         assert validate(config, policy) == expected
+
+
+@pytest.mark.parametrize("part", [range(0), range(2, 5), range(-1, 2), range(0, 4, 2)])
+def test_part_must_be_consecutive_episodes_of_the_whole(part):
+    config = build_config("job_shop", RANDOM_SHOPS)
+    with pytest.raises(ConfigurationError, match="part: must be one or more consecutive episodes of 4"):
+        evaluate(make_heuristic("spt", config), config, 4, 0, part=part)

@@ -21,7 +21,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
-from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario, has_plain_auctions
+from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario, is_unmodified_shop
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
@@ -171,8 +171,8 @@ def evaluate(
         preference: the weights of the objectives, used in all episodes. If None, the environment samples the
             weights. Passing weights does not otherwise change the episodes.
         watch: called after every step.
-        part: play only the episodes with these indices. The problem must be one that
-            `has_plain_auctions`.
+        part: play only these consecutive episodes of a built-in shop. If the policy draws no random numbers,
+            their results are those of the whole run.
 
     Raises:
         ConfigurationError: a setting is invalid, ``num_episodes`` is below 1, or ``preference`` is given
@@ -224,7 +224,7 @@ def _batches(
 ) -> list[tuple[int, EnvironmentConfig, range]]:
     """Return the index and the problem of each batch that overlaps ``part``, and its episodes that do."""
     scenario = dynamics_class(section)
-    if part is not None and not has_plain_auctions(section, scenario):
+    if part is not None and not is_unmodified_shop(section, scenario):
         raise ConfigurationError("part: needs a built-in shop with its own resolver and reward. Omit it")
     batches, start = [], 0
     for index, (problem, size) in enumerate(scenario.evaluation_batches(section, num_episodes)):
@@ -234,6 +234,8 @@ def _batches(
         if played or part is None:
             batches.append((index, problem, played))
         start += size
+    if part is not None and (part.step != 1 or not 0 <= part.start < part.stop <= start):
+        raise ConfigurationError(f"part: must be one or more consecutive episodes of {start}, got {part}")
     return batches
 
 

@@ -13,6 +13,8 @@ _REFUSED = (
     "features",
     "num_features",
     "offer",
+    "list_bids",
+    "award",
     "draw",
     "settle",
     "settle_in_place",

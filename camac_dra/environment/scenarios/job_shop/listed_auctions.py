@@ -13,7 +13,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, has_plain_auctions
+from camac_dra.environment.rewards.reward import Rewarder
+from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, is_unmodified_shop
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment, end_episodes, has_plain_rewards
 from camac_dra.utils.compilation import compiled
@@ -25,8 +26,10 @@ _NO_BID = -1
 def can_list_bids(env: VectorEnvironment) -> bool:
     """Return whether `ListedAuctions` would skip neither a user's code nor a setting of ``env``."""
     return (
-        type(env) is VectorEnvironment
-        and has_plain_auctions(env.config, type(env.dynamics))
+        (type(env), type(env.rewarder)) == (VectorEnvironment, Rewarder)
+        and env.whole_episodes
+        and env.episode_length == env.config.max_episode_length
+        and is_unmodified_shop(env.config, type(env.dynamics))
         and has_plain_rewards(env)
         and env.agreement is None
         and not any(map(has_replaced_methods, (env, env.dynamics, env.rewarder)))
@@ -74,9 +77,12 @@ class ListedAuctions:
         return won
 
     def results(self) -> Iterator[StepResult]:
-        """End the episodes, and yield the rewards of each step. The last result also has the metrics."""
+        """End the episodes, and return a result with each step's rewards. The last also has the metrics."""
         outcome = self._shop.outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))
-        final = end_episodes(self._env, self.time, self._requested, self._granted, outcome)
+        return self._by_step(end_episodes(self._env, self.time, self._requested, self._granted, outcome))
+
+    def _by_step(self, final: StepResult) -> Iterator[StepResult]:
+        """Pay each shop's rewards in the step of its last bid."""
         goes_on = np.zeros_like(final.done)
         earlier = replace(final, truncated=goes_on, done=goes_on, episodes=[])
         for time in range(self.time):

@@ -142,13 +142,14 @@ class BiddingShop(ShopScenario):
         return most
 
 
-def has_plain_auctions(problem: EnvironmentConfig, scenario: type[Dynamics]) -> bool:
+def is_unmodified_shop(problem: EnvironmentConfig, scenario: type[Dynamics]) -> bool:
     """Return whether a built-in shop runs with its own observations, resolver and reward.
 
     An episode then depends on nothing but its shop and the bids. A user's subclass may change any of that.
     """
     return (
-        BiddingShop in scenario.__bases__
+        issubclass(scenario, BiddingShop)
+        and scenario.__module__.startswith("camac_dra.")
         and problem.observation_type == "field"
         and problem.mechanism == "highest_bid"
         and problem.agreement is None

@@ -12,7 +12,7 @@ import numpy as np
 
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
-from camac_dra.environment.scenarios.job_shop.scenario import has_plain_auctions
+from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.heuristics import RequestPolicy
@@ -45,7 +45,7 @@ class SchedulingTask(AllocationTask):
         is_greedy = type(policy) is JointPolicy and policy.action_mode == MOST_LIKELY
         job = partial(_evaluate_part, policy, self.config, num_episodes, seed)
         queue = current_queue()
-        if queue is None or not (is_greedy and has_plain_auctions(problem, scenario) and can_send(job)):
+        if queue is None or not (is_greedy and is_unmodified_shop(problem, scenario) and can_send(job)):
             return super().plan_score(policy, num_episodes, seed, champion)
         count = sum(size for _, size in scenario.evaluation_batches(problem, num_episodes))
         bounds = sorted({count * worker // queue.num_workers for worker in range(queue.num_workers + 1)})
