@@ -1,14 +1,16 @@
-"""Workers divide a shop's validation, with the results of one process."""
+"""A shop's validation runs on the list of bids, and in parts, with the results of the general step."""
 
 import numpy as np
 import pytest
 
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.tasks import scheduling
 from camac_dra.training.evaluation.workers.spreading import spreading
+from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.training.test_spreading import actors  # noqa: F401 (a fixture)
@@ -45,6 +47,29 @@ def test_parts_are_the_episodes_of_the_whole(root, monkeypatch, name, changes, r
     assert len(set(whole["makespan"])) == 13
     for metric, values in whole.items():
         np.testing.assert_allclose(np.concatenate([part[metric] for part in parts]), values, rtol=1e-12)
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
+@pytest.mark.parametrize(
+    ("name", "changes"), [("job_shop", RANDOM_SHOPS), ("talking_shop", RANDOM_SHOPS), ("order_book", BOOKS)]
+)
+def test_agents_get_the_results_of_the_general_step(monkeypatch, tmp_path, name, changes):
+    config = build_config(name, changes | {"training.output_dir": str(tmp_path), "training.total_envs": 8})
+    with Experiment.start(config) as experiment:
+        policy = experiment.algorithm.joint_policy()
+    watched = evaluate(policy, config, 5, 0, watch=lambda *_: None)
+    monkeypatch.setattr(VectorEnvironment, "step_requests", lambda *_: pytest.fail("took the general step"))
+    listed = evaluate(policy, config, 5, 0)
+    np.testing.assert_equal(listed.episodes, watched.episodes)
+    np.testing.assert_equal(*([each.spans for each in run.schedules] for run in (listed, watched)))
+
+
+def test_own_requests_of_trained_agents_are_heeded():
+    config = build_config("order_book", BOOKS)
+    policy = load_policy("builtin:order_book")
+    trained = evaluate(policy, config, 5, 0)
+    policy.requests = lambda env: env.state.offer.most
+    assert evaluate(policy, config, 5, 0).score < trained.score
 
 
 def one_point(agent_id, allocation, resources):

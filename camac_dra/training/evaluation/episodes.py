@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, fields
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any, Literal, TypeGuard
 
 import numpy as np
 
@@ -21,6 +21,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
+from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions, can_list_bids
 from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario, is_unmodified_shop
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.settings import environment_section
@@ -30,6 +31,7 @@ from camac_dra.environment.vector_environment import UnobservedEnvironment, Vect
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
+from camac_dra.utils.customisation import has_replaced_methods
 from camac_dra.utils.errors import ConfigurationError, OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -37,6 +39,9 @@ from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import bidding_spec
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.time_limit import StepBudget, check_time_left
+
+if TYPE_CHECKING:
+    from camac_dra.models.acting import JointPolicy
 
 _log = logging.getLogger(__name__)
 _BOOTSTRAP_SEED = 0
@@ -200,7 +205,7 @@ def evaluate(
         _seed_actions(policy, seed)
         policy.begin(env)
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
-        for share in _play(policy, env, watch, bookkeeper):
+        for share in _play(policy, env, _stepper(policy, env, watch, bookkeeper)):
             advance_stage((position + share) / len(batches))
         episodes += env.measures()
         schedules += env.schedules
@@ -264,24 +269,53 @@ def batch_seed(seed: int, index: int) -> int:
     return seed + (index << 32) if index else seed
 
 
-def _play(
+def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
+    """Return whether ``policy`` is unmodified agents of ``AuctionPPO``, whose bids are never 0 or random."""
+    if not hasattr(policy, "actors"):  # baselines run without torch
+        return False
+    from camac_dra.models.acting import JointPolicy
+    from camac_dra.models.distributions import ScoreHead
+
+    is_unmodified = type(policy) is JointPolicy and not has_replaced_methods(policy)
+    return is_unmodified and type(policy.actors[0].head) is ScoreHead
+
+
+def _stepper(
     policy: RequestPolicy, env: VectorEnvironment, watch: StepCallback | None, bookkeeper: Bookkeeper | None
-) -> Iterator[float]:
+) -> Callable[[], bool]:
+    """Return a function that takes one step, and returns whether the episodes have ended."""
+    if (
+        watch is None
+        and env.config.action_type == "priority"
+        and can_list_bids(env)
+        and is_plain_bidder(policy)
+    ):
+        auctions = ListedAuctions(env)
+        return lambda: auctions.step_actions(policy.actions_in(env))
+
+    def step() -> bool:
+        before = env.state
+        result = env.step_requests(policy.requests(env))
+        if watch is not None:
+            watch(before, result, env.state)
+        if bookkeeper is not None:
+            bookkeeper.add(before.price, result.info)
+        return bool(result.episodes)
+
+    return step
+
+
+def _play(policy: RequestPolicy, env: VectorEnvironment, step: Callable[[], bool]) -> Iterator[float]:
     """Play the running episodes to their end, and yield the finished share from time to time."""
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = StepBudget(math.ceil(env.episode_length / stride))
     for milestone in itertools.count(stride, stride):
         with pace.step() if getattr(policy, "has_even_steps", True) else nullcontext():
             while env.elapsed < milestone:
-                before = env.state
-                result = env.step_requests(policy.requests(env))
-                if watch is not None:
-                    watch(before, result, env.state)
-                if bookkeeper is not None:
-                    bookkeeper.add(before.price, result.info)
+                is_over = step()
                 release_freed_memory(env.state.time)
                 check_time_left()
-                if result.episodes:
+                if is_over:
                     return
         yield env.elapsed / env.episode_length
 

@@ -76,6 +76,19 @@ class ListedAuctions:
         self.time += 1
         return won
 
+    def step_actions(self, actions: np.ndarray) -> bool:
+        """Take everyone's ``actions`` (B, N, 1), all above 0, and return whether the episodes have ended.
+
+        This keeps the environment's time and observations up to date, for a policy that reads them there.
+        """
+        self.step(actions[self.bids.env, self.bids.agent, 0])
+        if self.is_over:
+            self.results()
+        else:
+            self._env.state.time = self.time
+            self._env.observations = self.observations()
+        return self.is_over
+
     def results(self) -> Iterator[StepResult]:
         """End the episodes, and return a result with each step's rewards. The last also has the metrics."""
         outcome = self._shop.outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))

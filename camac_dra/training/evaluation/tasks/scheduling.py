@@ -17,7 +17,7 @@ from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
-from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
+from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, is_plain_bidder
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.training.evaluation.tasks.task import BaselineKind
@@ -38,14 +38,12 @@ class SchedulingTask(AllocationTask):
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
         """Give each worker a part of the shops, unless a result could depend on the division."""
-        from camac_dra.models.acting import MOST_LIKELY, JointPolicy
-
         problem = self.config.environment
         scenario = dynamics_class(problem)
-        is_greedy = type(policy) is JointPolicy and policy.action_mode == MOST_LIKELY
+        is_divisible = is_plain_bidder(policy) and is_unmodified_shop(problem, scenario)
         job = partial(_evaluate_part, policy, self.config, num_episodes, seed)
         queue = current_queue()
-        if queue is None or not (is_greedy and is_unmodified_shop(problem, scenario) and can_send(job)):
+        if queue is None or not (is_divisible and can_send(job)):
             return super().plan_score(policy, num_episodes, seed, champion)
         count = sum(size for _, size in scenario.evaluation_batches(problem, num_episodes))
         bounds = sorted({count * worker // queue.num_workers for worker in range(queue.num_workers + 1)})
