@@ -39,7 +39,7 @@ from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_rese
 from camac_dra.rllib.modules import BidderModule
 from camac_dra.rllib.ranking_check import check_ranking_decides
 from camac_dra.rllib.running import EpisodeSummary
-from camac_dra.utils.customisation import has_replaced_methods
+from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 
@@ -132,7 +132,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         RLlib sizes batches and schedules by its own counters, which must not depend on the bids. There, an
         episode always counts as ``episode_length`` steps of all agents.
         """
-        is_listed = can_list_bids(core) and not has_replaced_methods(self.env)
+        is_listed = can_list_bids(core) and not is_customised(self.env)
         steps, rewards = (self._play_listed if is_listed else self._play_padded)(core, explore)
         bids = Bids(*map(np.concatenate, zip(*(step.bids for step in steps), strict=True)))
         step_rows = None
@@ -155,7 +155,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         auctions = ListedAuctions(core)
         one_hot = np.eye(core.num_resources, dtype=bool)
         while not auctions.is_over:
-            env_index, agent, resource, _ = auctions.bids
+            env_index, agent, resource = auctions.bids
             auction = auctions.time * self.num_envs + env_index
             decision = self._decide(auctions.observations(), env_index, agent, explore)
             with self.env.noting_failure():

@@ -16,9 +16,20 @@ def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[
     return [name for name in names if function_of(instance, name) is not getattr(base, name)]
 
 
-def has_replaced_methods(instance: Any) -> bool:
-    """Return whether any method of the class has been replaced on this instance."""
-    return any(inspect.isfunction(getattr(type(instance), name, None)) for name in vars(instance))
+def is_customised(target: Any) -> bool:
+    """Return whether a class or an instance is of a user's class, or has any method replaced.
+
+    A shortcut that bypasses its methods would then ignore the user's code.
+    """
+    kind = target if isinstance(target, type) else type(target)
+    members = (member for each in filter(_is_ours, kind.__mro__) for member in vars(each).items())
+    methods = {name: value for name, value in reversed([*members]) if callable(value) and "__" not in name}
+    is_shadowed = target is not kind and not methods.keys().isdisjoint(vars(target))
+    return is_shadowed or not all(map(_is_ours, (kind, *methods.values())))
+
+
+def _is_ours(definition: Any) -> bool:
+    return str(getattr(definition, "__module__", "")).startswith("camac_dra.")
 
 
 def function_of(instance: Any, name: str) -> Any:

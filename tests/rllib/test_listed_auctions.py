@@ -162,6 +162,13 @@ def test_change_by_a_callback_takes_the_general_step(change):
     assert not can_list_bids(env)
 
 
+@pytest.mark.parametrize(("kind", "method"), [(JobShop, "settle"), (VectorEnvironment, "step")])
+def test_method_that_is_replaced_on_the_class_takes_the_general_step(monkeypatch, kind, method):
+    env = environment(configuration("job_shop"))
+    monkeypatch.setattr(kind, method, lambda *_: None)
+    assert not can_list_bids(env)
+
+
 def test_wrapper_around_the_runners_step_sees_every_bid():
     counts = []
 
@@ -173,12 +180,14 @@ def test_wrapper_around_the_runners_step_sees_every_bid():
     assert sum(counts) >= sum(len(columns["obs"]) for columns, _ in batches) > 0
 
 
-@pytest.mark.parametrize("method", ["award", "outcome"])
-def test_failed_shop_is_restarted(monkeypatch, caplog, method):
-    def fail_once(*_):
+@pytest.mark.parametrize(
+    "function", ["dynamics.run_in_place", "listed_auctions.end_episodes"], ids=["in a step", "at the end"]
+)
+def test_failed_shop_is_restarted(monkeypatch, caplog, function):
+    def fail_once(*_, **__):
         monkeypatch.undo()
         raise RuntimeError("a passing fault")
 
-    monkeypatch.setattr(JobShop, method, fail_once)
+    monkeypatch.setattr(f"camac_dra.environment.scenarios.job_shop.{function}", fail_once)
     assert len(sampled(configuration("job_shop"))[0]) == 2
     assert "an environment failed" in caplog.text

@@ -2,8 +2,9 @@
 
 import numpy as np
 import pytest
+import torch
 
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.step import Step
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import validate
@@ -58,7 +59,7 @@ def test_agents_get_the_results_of_the_general_step(monkeypatch, tmp_path, name,
     with Experiment.start(config) as experiment:
         policy = experiment.algorithm.joint_policy()
     watched = evaluate(policy, config, 5, 0, watch=lambda *_: None)
-    monkeypatch.setattr(VectorEnvironment, "step_requests", lambda *_: pytest.fail("took the general step"))
+    monkeypatch.setattr(Step, "simulate", lambda *_: pytest.fail("took the general step"))
     listed = evaluate(policy, config, 5, 0)
     np.testing.assert_equal(listed.episodes, watched.episodes)
     np.testing.assert_equal(*([each.spans for each in run.schedules] for run in (listed, watched)))
@@ -95,9 +96,18 @@ def test_workers_validate_as_one_process_does(actors, monkeypatch, num_workers):
     assert divided == pytest.approx(expected, rel=1e-12)
 
 
-def test_own_reward_is_validated_undivided():
-    config = build_config("order_book", BOOKS | {"environment.reward_fn": f"{__name__}.one_point"})
+class Centring(torch.nn.Module):
+    def forward(self, rows):
+        return rows - rows.mean(dim=0)
+
+
+@pytest.mark.parametrize("own", ["reward", "network"])
+def test_own_code_is_validated_undivided(own):
+    reward_fn = f"{__name__}.one_point" if own == "reward" else None
+    config = build_config("order_book", BOOKS | {"environment.reward_fn": reward_fn})
     policy = load_policy("builtin:order_book")
+    if own == "network":
+        policy.actors[0].torso = torch.nn.Sequential(Centring(), policy.actors[0].torso)
     expected = validate(config, policy)
     with spreading(2, list):
         assert validate(config, policy) == expected

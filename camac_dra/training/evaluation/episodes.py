@@ -31,7 +31,7 @@ from camac_dra.environment.vector_environment import UnobservedEnvironment, Vect
 from camac_dra.models.heuristics import Heuristic, RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
-from camac_dra.utils.customisation import has_replaced_methods
+from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError, OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
@@ -198,7 +198,7 @@ def evaluate(
         env.whole_episodes = True
         if played.start:
             assert isinstance(env.dynamics, ShopScenario)
-            env.dynamics.num_skipped = played.start
+            env.dynamics.num_skipped_episodes = played.start
         if preference is not None:
             env.set_preference(preference)
         env.reset(batch_seed(seed, index))
@@ -273,11 +273,9 @@ def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
     """Return whether ``policy`` is unmodified agents of ``AuctionPPO``, whose bids are never 0 or random."""
     if not hasattr(policy, "actors"):  # baselines run without torch
         return False
-    from camac_dra.models.acting import JointPolicy
     from camac_dra.models.distributions import ScoreHead
 
-    is_unmodified = type(policy) is JointPolicy and not has_replaced_methods(policy)
-    return is_unmodified and type(policy.actors[0].head) is ScoreHead
+    return not is_customised(policy) and isinstance(policy.actors[0].head, ScoreHead)
 
 
 def _stepper(

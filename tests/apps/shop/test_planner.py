@@ -230,7 +230,7 @@ def test_a_subclass_plans_like_its_base_and_no_override_is_ignored_silently(chec
     assert extended.warnings == built_in.warnings
     own_rules = planner.make_plan(shop, subclass_run(checkpoint, heuristics=()), 0.0)
     assert "Mine overrides heuristics, which has no effect here" in " ".join(own_rules.warnings)
-    for name in ("features", "offer", "list_bids", "award", "settle"):
+    for name in ("features", "offer", "list_bids", "tie_order", "award_machines", "settle"):
         with pytest.raises(CapabilityError, match=f"Mine overrides {name}, but"):
             subclass_run(checkpoint, **{name: lambda *_: None})
 

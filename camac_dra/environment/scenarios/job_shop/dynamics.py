@@ -14,7 +14,7 @@ from typing import Any, ClassVar
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.dynamics import Offer, Outcome, World
+from camac_dra.environment.dynamics import Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
@@ -101,14 +101,14 @@ class JobShop(BiddingShop):
         return shops, floor | {"operation_counts": operation_counts}  # (B, N, M)
 
     def list_bids(self, world: World) -> BidList:
-        """Return the bids for the orders' next machines. Ties go to waiting orders, and then by index."""
+        """Return the bids for the orders' next machines."""
         orders = np.flatnonzero(world["bidding"])
         env, agent = np.divmod(orders, self.num_agents)
-        return BidList(env, agent, world["machine"].take(orders), world["running"].take(orders).astype(int))
+        return BidList(env, agent, resource=world["machine"].take(orders))
 
-    def offer(self, world: World, draw: None) -> Offer:
-        """Let the bidders request their next machines."""
-        return Offer(self._requests(world), order=world["running"] * 1.0)
+    def tie_order(self, world: World) -> np.ndarray:
+        """Let waiting orders win ties against those that are still on their way."""
+        return world["running"] * 1.0
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES` or the routes. The offer has neither, since baselines do not need them."""
@@ -118,17 +118,17 @@ class JobShop(BiddingShop):
         return describe_routes(shops, bidding, self.num_choices)
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Return the result of `award` on a copy, and its `outcome`."""
+        """Return the result of `award_machines` on a copy, and its `final_outcome`."""
         after = copied(world, "bidding")
-        self.award(after, world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT))
+        self.award_machines(after, world["bidding"] & (entries(grants, world["machine"]) > FULL_GRANT))
         finished = np.flatnonzero(world["bidding"].any(axis=1) & ~after["bidding"].any(axis=1))
-        return after, self.outcome(after, finished)
+        return after, self.final_outcome(after, finished)
 
-    def award(self, world: World, winners: np.ndarray) -> None:
+    def award_machines(self, world: World, winners: np.ndarray) -> None:
         """Hand the machines to the winners, and advance to the next auction."""
         run_in_place(world, winners, min_bidders=1 if self._is_planned else 2)
 
-    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+    def final_outcome(self, world: World, finished: np.ndarray) -> Outcome:
         """Measure demand in operations, and lose a share of it that equals the gap.
 
         All of it is booked when the shop is done, so that every decision's return depends on the makespan

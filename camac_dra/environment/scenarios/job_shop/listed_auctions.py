@@ -13,12 +13,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from camac_dra.environment.rewards.reward import Rewarder
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, is_unmodified_shop
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment, end_episodes, has_plain_rewards
 from camac_dra.utils.compilation import compiled
-from camac_dra.utils.customisation import has_replaced_methods
+from camac_dra.utils.customisation import is_customised
 
 _NO_BID = -1
 
@@ -26,13 +25,12 @@ _NO_BID = -1
 def can_list_bids(env: VectorEnvironment) -> bool:
     """Return whether `ListedAuctions` would skip neither a user's code nor a setting of ``env``."""
     return (
-        (type(env), type(env.rewarder)) == (VectorEnvironment, Rewarder)
-        and env.whole_episodes
+        env.whole_episodes
         and env.episode_length == env.config.max_episode_length
         and is_unmodified_shop(env.config, type(env.dynamics))
         and has_plain_rewards(env)
         and env.agreement is None
-        and not any(map(has_replaced_methods, (env, env.dynamics, env.rewarder)))
+        and not any(map(is_customised, (env, env.dynamics, env.rewarder)))
     )
 
 
@@ -69,8 +67,10 @@ class ListedAuctions:
     def step(self, amounts: np.ndarray) -> np.ndarray:
         """Award each machine as ``highest_bid`` does, given the bids' ``amounts`` (Q,). Return who won."""
         winners = np.zeros(self._requested.shape[:2], bool)
-        won = _hold_auctions(self.bids, amounts, winners, self._requested, self._granted)
-        self._shop.award(self._world, winners)
+        order = self._shop.tie_order(self._world)
+        ranks = np.zeros(len(amounts)) if order is None else order[self.bids.env, self.bids.agent]
+        won = _hold_auctions(self.bids, amounts, ranks, winners, self._requested, self._granted)
+        self._shop.award_machines(self._world, winners)
         self._last_step[self.bids.env] = self.time
         self.bids = self._shop.list_bids(self._world)
         self.time += 1
@@ -91,7 +91,7 @@ class ListedAuctions:
 
     def results(self) -> Iterator[StepResult]:
         """End the episodes, and return a result with each step's rewards. The last also has the metrics."""
-        outcome = self._shop.outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))
+        outcome = self._shop.final_outcome(self._world, np.flatnonzero(self._last_step != _NO_BID))
         return self._by_step(end_episodes(self._env, self.time, self._requested, self._granted, outcome))
 
     def _by_step(self, final: StepResult) -> Iterator[StepResult]:
@@ -105,14 +105,22 @@ class ListedAuctions:
 
 @compiled
 def _hold_auctions(
-    bids: BidList, amounts: np.ndarray, winners: np.ndarray, requested: np.ndarray, granted: np.ndarray
+    bids: BidList,
+    amounts: np.ndarray,
+    ranks: np.ndarray,
+    winners: np.ndarray,
+    requested: np.ndarray,
+    granted: np.ndarray,
 ) -> np.ndarray:
-    """Return which bids (Q,) win. Mark the ``winners`` (B, N), and count bids and wins (B, N, R)."""
+    """Return which bids (Q,) win: the highest ``amounts``, then the lowest ``ranks``, then the first.
+
+    Also mark the ``winners`` (B, N), and count the bids and the wins (B, N, R).
+    """
     leaders = np.full((len(requested), requested.shape[2]), _NO_BID)
     for bid, env in enumerate(bids.env):
         requested[env, bids.agent[bid], bids.resource[bid]] += 1.0
         leader = leaders[env, bids.resource[bid]]
-        if leader == _NO_BID or (amounts[bid], -bids.rank[bid]) > (amounts[leader], -bids.rank[leader]):
+        if leader == _NO_BID or (amounts[bid], -ranks[bid]) > (amounts[leader], -ranks[leader]):
             leaders[env, bids.resource[bid]] = bid
     won = np.zeros(len(amounts), np.bool_)
     for bid in leaders.ravel():

@@ -12,11 +12,12 @@ from typing import NamedTuple
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.dynamics import Dynamics, Outcome, World
+from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.scenarios.job_shop.metrics import floor_metrics
 from camac_dra.environment.score_metric import GAP, ScoreMetric
+from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -28,10 +29,10 @@ class ShopScenario(Dynamics):
 
     Attributes:
         shops: those of the running episodes.
-        num_skipped: the episodes before these, if they are a part of a larger batch.
+        num_skipped_episodes: the episodes before these, if they are a part of a larger batch.
     """
 
-    num_skipped = 0
+    num_skipped_episodes = 0
     makes_schedules = True
     shared_metrics = ("utilisation", "waited", "conflict_rate")
 
@@ -78,8 +79,8 @@ class ShopScenario(Dynamics):
         numbers = episode * self.num_envs + np.arange(self.num_envs)
         if self.settings.replays_file:
             numbers = self.choose_instances(len(self._file), rng, episode)
-        self.settings.draw(self._file, range(self.num_skipped), rng)  # advances the generator
-        self.shops, world = self._open((numbers + self.num_skipped).tolist(), rng)
+        self.settings.draw(self._file, range(self.num_skipped_episodes), rng)  # advances the generator
+        self.shops, world = self._open((numbers + self.num_skipped_episodes).tolist(), rng)
         return world | {
             "best": np.array([shop.reference for shop in self.shops]),
             "gap_origin": np.array([shop.gap_origin for shop in self.shops]),
@@ -116,7 +117,6 @@ class BidList(NamedTuple):
     env: np.ndarray
     agent: np.ndarray
     resource: np.ndarray
-    rank: np.ndarray  # the lowest wins a tie, and then the first agent
 
 
 class BiddingShop(ShopScenario):
@@ -127,19 +127,23 @@ class BiddingShop(ShopScenario):
         """Return the bids that are due. A shop that is done has none."""
 
     @abstractmethod
-    def award(self, world: World, winners: np.ndarray) -> None:
+    def award_machines(self, world: World, winners: np.ndarray) -> None:
         """Hand the machines to the ``winners`` (B, N), and advance ``world`` to the next bids, in place."""
 
     @abstractmethod
-    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+    def final_outcome(self, world: World, finished: np.ndarray) -> Outcome:
         """Return the outcome of the step that ends the shops with the indices ``finished``."""
 
-    def _requests(self, world: World) -> np.ndarray:
-        """Return the list of bids as maximum requests (B, N, R)."""
+    def tie_order(self, world: World) -> np.ndarray | None:
+        """Return the `Offer.order`. By default, the first agent wins a tie."""
+        return None
+
+    def offer(self, world: World, draw: None) -> Offer:
+        """Let each bidder request its machine."""
         bids = self.list_bids(world)
         most = np.zeros((len(world["clock"]), self.num_agents, self.num_resources))
         most[bids.env, bids.agent, bids.resource] = 1.0
-        return most
+        return Offer(most, order=self.tie_order(world))
 
 
 def is_unmodified_shop(problem: EnvironmentConfig, scenario: type[Dynamics]) -> bool:
@@ -149,7 +153,7 @@ def is_unmodified_shop(problem: EnvironmentConfig, scenario: type[Dynamics]) -> 
     """
     return (
         issubclass(scenario, BiddingShop)
-        and scenario.__module__.startswith("camac_dra.")
+        and not is_customised(scenario)
         and problem.observation_type == "field"
         and problem.mechanism == "highest_bid"
         and problem.agreement is None

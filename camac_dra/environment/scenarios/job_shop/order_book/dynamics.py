@@ -13,7 +13,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from camac_dra.environment.dynamics import Offer, Outcome, World
+from camac_dra.environment.dynamics import Outcome, World
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT
 from camac_dra.environment.scenarios.job_shop.events import Floor
@@ -117,11 +117,7 @@ class OrderBook(BiddingShop):
         remaining = world["auction"]["num_bids"] - world["auction"]["first"]  # (B,)
         is_seated = np.arange(self.num_agents) < remaining[:, None]
         env, agent = np.divmod(np.flatnonzero(is_seated), self.num_agents)
-        return BidList(env, agent, resource=np.zeros_like(env), rank=np.zeros_like(env))
-
-    def offer(self, world: World, draw: None) -> Offer:
-        """Let the round's bidders request the machine."""
-        return Offer(self._requests(world))
+        return BidList(env, agent, resource=np.zeros_like(env))
 
     def features(self, state: EnvironmentState) -> np.ndarray:
         """Return the `FEATURES`. They are not part of the offer, because the baselines do not need them."""
@@ -132,16 +128,18 @@ class OrderBook(BiddingShop):
         return self.settle_in_place(auctions.copied(world), draw, grants)
 
     def settle_in_place(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Return the result of `award`, and its `outcome`."""
+        """Return the result of `award_machines`, and its `final_outcome`."""
         was_open = world["auction"]["num_bids"] > 0
-        self.award(world, grants[..., 0] > FULL_GRANT)
-        return world, self.outcome(world, np.flatnonzero(was_open & (world["auction"]["num_bids"] == 0)))
+        self.award_machines(world, grants[..., 0] > FULL_GRANT)
+        return world, self.final_outcome(
+            world, np.flatnonzero(was_open & (world["auction"]["num_bids"] == 0))
+        )
 
-    def award(self, world: World, winners: np.ndarray) -> None:
+    def award_machines(self, world: World, winners: np.ndarray) -> None:
         """Hand the machine to the winner, and advance to the next round."""
         auctions.settle_rounds(Floor.of(world), Book.of(world), winners, self._is_planned)
 
-    def outcome(self, world: World, finished: np.ndarray) -> Outcome:
+    def final_outcome(self, world: World, finished: np.ndarray) -> Outcome:
         """Give the team its only reward: minus the objective per order, in mean operation times."""
         nothing, lost = np.zeros((2, len(world["clock"]), self.num_agents, self.num_resources))
         if len(finished):
