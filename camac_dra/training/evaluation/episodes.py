@@ -273,21 +273,20 @@ def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
     """Return whether ``policy`` is unmodified agents of ``AuctionPPO``, whose bids are never 0 or random."""
     if not hasattr(policy, "actors"):  # baselines run without torch
         return False
+    from camac_dra.models.acting import JointPolicy
     from camac_dra.models.distributions import ScoreHead
 
-    return not is_customised(policy) and isinstance(policy.actors[0].head, ScoreHead)
+    if type(policy) is not JointPolicy or is_customised(policy):  # our own subclasses record or learn
+        return False
+    return isinstance(policy.actors[0].head, ScoreHead)
 
 
 def _stepper(
     policy: RequestPolicy, env: VectorEnvironment, watch: StepCallback | None, bookkeeper: Bookkeeper | None
 ) -> Callable[[], bool]:
     """Return a function that takes one step, and returns whether the episodes have ended."""
-    if (
-        watch is None
-        and env.config.action_type == "priority"
-        and can_list_bids(env)
-        and is_plain_bidder(policy)
-    ):
+    takes_bids = env.config.action_type == "priority" and can_list_bids(env)
+    if watch is None and takes_bids and is_plain_bidder(policy):
         auctions = ListedAuctions(env)
         return lambda: auctions.step_actions(policy.actions_in(env))
 

@@ -40,7 +40,7 @@ class SchedulingTask(AllocationTask):
         """Give each worker a part of the shops, unless a result could depend on the division."""
         problem = self.config.environment
         scenario = dynamics_class(problem)
-        is_divisible = _scores_rows_apart(policy) and is_unmodified_shop(problem, scenario)
+        is_divisible = _is_built_in_bidder(policy) and is_unmodified_shop(problem, scenario)
         job = partial(_evaluate_part, policy, self.config, num_episodes, seed)
         queue = current_queue()
         if queue is None or not (is_divisible and can_send(job)):
@@ -147,8 +147,8 @@ class OrderBookTask(SchedulingTask):
         super().check_env(env)
 
 
-def _scores_rows_apart(policy: RequestPolicy) -> bool:
-    """Return whether no bid can depend on the other shops of its batch, as that of a user's network may."""
+def _is_built_in_bidder(policy: RequestPolicy) -> bool:
+    """Return whether a plain bidder has none of a user's layers, whose output may depend on the batch."""
     if not is_plain_bidder(policy):
         return False
     layers = (layer for actor in policy.actors for layer in actor.modules())
