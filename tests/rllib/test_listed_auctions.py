@@ -9,7 +9,7 @@ from camac_dra.environment.allocation.serving import highest_bid
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.listed_auctions import can_list_bids
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
-from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
 from camac_dra.rllib import PPOAuctions, RLlibEnvironment, auction_runner, network_spec, policies
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.utils.config.config_loader import build_config
@@ -153,6 +153,7 @@ def test_other_resolver_or_reward_takes_the_general_step(name, changes):
         lambda env: setattr(env, "episode_length", 20),
         lambda env: setattr(env, "whole_episodes", False),
         lambda env: setattr(env.rewarder, "__class__", type("Own", (type(env.rewarder),), {})),
+        lambda env: setattr(env, "__class__", UnobservedEnvironment),
         lambda env: setattr(env, "__class__", type("Own", (VectorEnvironment,), {})),
     ],
 )

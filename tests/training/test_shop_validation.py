@@ -6,9 +6,9 @@ import torch
 
 from camac_dra.environment.step import Step
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.models.policy_loading import load_policy
+from camac_dra.models.policy_loading import RecordedPolicy, load_policy
 from camac_dra.training.evaluation.comparison import validate
-from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.episodes import evaluate, is_plain_bidder
 from camac_dra.training.evaluation.tasks import scheduling
 from camac_dra.training.evaluation.workers.spreading import spreading
 from camac_dra.training.experiment import Experiment
@@ -71,6 +71,12 @@ def test_own_requests_of_trained_agents_are_heeded():
     trained = evaluate(policy, config, 5, 0)
     policy.requests = lambda env: env.state.offer.most
     assert evaluate(policy, config, 5, 0).score < trained.score
+
+
+def test_recorded_agents_are_no_plain_bidders():
+    policy = load_policy("builtin:order_book")
+    assert is_plain_bidder(policy)
+    assert not is_plain_bidder(RecordedPolicy(policy))
 
 
 def one_point(agent_id, allocation, resources):

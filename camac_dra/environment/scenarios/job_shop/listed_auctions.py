@@ -25,7 +25,8 @@ _NO_BID = -1
 def can_list_bids(env: VectorEnvironment) -> bool:
     """Return whether `ListedAuctions` would skip neither a user's code nor a setting of ``env``."""
     return (
-        env.whole_episodes
+        type(env) is VectorEnvironment  # our own subclasses record steps or drop observations
+        and env.whole_episodes
         and env.episode_length == env.config.max_episode_length
         and is_unmodified_shop(env.config, type(env.dynamics))
         and has_plain_rewards(env)
