@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, fields
-from typing import TYPE_CHECKING, Any, Literal, TypeGuard
+from typing import TYPE_CHECKING, Any, Literal, TypeGuard, cast
 
 import numpy as np
 
@@ -21,8 +21,6 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_program import SECONDS_PER_VARIABLE
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.oracle import record_episodes, solve_oracle
-from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions, can_list_bids
-from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario, is_unmodified_shop
 from camac_dra.environment.score_metric import EFFICIENCY, ScoreMetric
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
@@ -41,6 +39,7 @@ from camac_dra.utils.shop import Schedule
 from camac_dra.utils.time_limit import StepBudget, check_time_left
 
 if TYPE_CHECKING:
+    from camac_dra.environment.scenarios.job_shop.scenario import ShopScenario
     from camac_dra.models.acting import JointPolicy
 
 _log = logging.getLogger(__name__)
@@ -197,8 +196,7 @@ def evaluate(
         env = make_env(problem, len(played), agreement=agreement, autoreset=False)
         env.whole_episodes = True
         if played.start:
-            assert isinstance(env.dynamics, ShopScenario)
-            env.dynamics.num_skipped_episodes = played.start
+            cast("ShopScenario", env.dynamics).num_skipped_episodes = played.start
         if preference is not None:
             env.set_preference(preference)
         env.reset(batch_seed(seed, index))
@@ -229,8 +227,11 @@ def _batches(
 ) -> list[tuple[int, EnvironmentConfig, range]]:
     """Return the index and the problem of each batch that overlaps ``part``, and its episodes that do."""
     scenario = dynamics_class(section)
-    if part is not None and not is_unmodified_shop(section, scenario):
-        raise ConfigurationError("part: needs a built-in shop with its own resolver and reward. Omit it")
+    if part is not None:
+        from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop  # loads pandas
+
+        if not is_unmodified_shop(section, scenario):
+            raise ConfigurationError("part: needs a built-in shop with its own resolver and reward. Omit it")
     batches, start = [], 0
     for index, (problem, size) in enumerate(scenario.evaluation_batches(section, num_episodes)):
         played = (
@@ -285,10 +286,13 @@ def _stepper(
     policy: RequestPolicy, env: VectorEnvironment, watch: StepCallback | None, bookkeeper: Bookkeeper | None
 ) -> Callable[[], bool]:
     """Return a function that takes one step, and returns whether the episodes have ended."""
-    takes_bids = env.config.action_type == "priority" and can_list_bids(env)
+    takes_bids = env.dynamics.makes_schedules and env.config.action_type == "priority"
     if watch is None and takes_bids and is_plain_bidder(policy):
-        auctions = ListedAuctions(env)
-        return lambda: auctions.step_actions(policy.actions_in(env))
+        from camac_dra.environment.scenarios.job_shop import listed_auctions  # loads pandas
+
+        if listed_auctions.can_list_bids(env):
+            auctions = listed_auctions.ListedAuctions(env)
+            return lambda: auctions.step_actions(policy.actions_in(env))
 
     def step() -> bool:
         before = env.state

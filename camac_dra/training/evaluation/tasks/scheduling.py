@@ -12,7 +12,6 @@ import numpy as np
 
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
-from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.heuristics import RequestPolicy
@@ -38,6 +37,8 @@ class SchedulingTask(AllocationTask):
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
         """Give each worker a part of the shops, unless a result could depend on the division."""
+        from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop  # loads pandas
+
         problem = self.config.environment
         scenario = dynamics_class(problem)
         is_divisible = _is_built_in_bidder(policy) and is_unmodified_shop(problem, scenario)
