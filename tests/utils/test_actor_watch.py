@@ -6,6 +6,7 @@ import ctypes
 import re
 import sys
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import psutil
@@ -70,6 +71,19 @@ def test_an_error_in_a_constructor_is_no_loss(watch: ActorWatch) -> None:
     with pytest.raises(ActorDiedError, match="bad setting"):
         ray.get(actor.__ray_ready__.remote(), timeout=120)
     assert watch.first_loss() is None
+
+
+def test_an_exit_that_ray_records_late_is_no_silence(monkeypatch: pytest.MonkeyPatch) -> None:
+    actor = Subject.remote()
+    ray.get(actor.__ray_ready__.remote(), timeout=120)
+    (alive,) = (each for each in ray_internals.job_actors() if each.id == ray_internals.actor_id(actor))
+    ray.kill(actor)
+    monkeypatch.setattr(actor_watch, "_answers", lambda _: False)
+    monkeypatch.setattr(actor_watch, "EXIT_NOTICE", 5.0)
+    for was_lost in (False, True):
+        records = iter([[alive], [alive], [replace(alive, dead=True, was_lost=was_lost)]])
+        monkeypatch.setattr(actor_watch, "job_actors", records.__next__)
+        assert actor_watch._silent([alive]) == ([alive] if was_lost else [])
 
 
 def test_later_actors_are_left_alone(watch: ActorWatch) -> None:

@@ -26,6 +26,7 @@ from camac_dra.utils.cluster.ray_settings import unresponsive_nodes
 
 CHECK_INTERVAL = 2.0  # seconds
 ANSWER_TIMEOUT = 4.0  # seconds
+EXIT_NOTICE = 1.0  # seconds for Ray to record the end of a process
 MAX_MISSED = 4  # consecutive checks that an actor may leave unanswered
 PLACEMENT_TIMEOUT = 600.0  # seconds for Ray to find room for an actor, before `ActorWatch.started`
 LOCAL_ERRORS = {errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM}  # which say nothing of an actor
@@ -156,8 +157,23 @@ def _kill(actors: Iterable[ActorRecord]) -> None:
 def _silent(actors: Sequence[ActorRecord]) -> list[ActorRecord]:
     """Return the actors that should have a process, but do not answer."""
     running = [actor for actor in actors if actor.port and not actor.dead]
+    deadline = time.monotonic() + EXIT_NOTICE
     with ThreadPoolExecutor(128) as pool:
-        return [actor for actor, up in zip(running, pool.map(_answers, running), strict=True) if not up]
+        suspects = [actor for actor, up in zip(running, pool.map(_answers, running), strict=True) if not up]
+    return _without_exits(suspects, deadline) if suspects else []
+
+
+def _without_exits(suspects: list[ActorRecord], deadline: float) -> list[ActorRecord]:
+    """Drop the actors that have ended without being lost, as after an error in the constructor.
+
+    Their ports close before Ray lists them as dead, so wait for its verdict until the ``deadline``.
+    """
+    while True:
+        records = job_actors()
+        if time.monotonic() >= deadline or not any(actor in records for actor in suspects):
+            exits = {actor.id for actor in records if actor.dead and not actor.was_lost}
+            return [actor for actor in suspects if actor.id not in exits]
+        time.sleep(EXIT_NOTICE / 20.0)
 
 
 def _answers(actor: ActorRecord) -> bool:
