@@ -66,7 +66,7 @@ class ListedAuctions:
         return features
 
     def step(self, amounts: np.ndarray) -> np.ndarray:
-        """Award each machine as ``highest_bid`` does, given the bids' ``amounts`` (Q,). Return who won."""
+        """Award the machines by the bids' ``amounts`` (Q,), as ``highest_bid`` does. Return the win mask."""
         winners = np.zeros(self._requested.shape[:2], bool)
         order = self._shop.tie_order(self._world)
         ranks = np.zeros(len(amounts)) if order is None else order[self.bids.env, self.bids.agent]
