@@ -50,9 +50,6 @@ class Severity(Enum):
     FAILURE = "failure"
 
 
-Status = Severity  # former name
-
-
 @dataclass(frozen=True)
 class Check:
     """The result of one check, with a remedy if it found a problem."""

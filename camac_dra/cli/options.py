@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import argparse
-
 from camac_dra.utils.command_line import SIZE, flag, option, output_option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 
@@ -61,7 +59,6 @@ PROCESSES = {
     "--num_gpus": option(
         "G", "Train on this fraction of a GPU, from 0 (CPU only) to 1.", type=float, dest="training.num_gpus"
     ),
-    "--num_learners": option("N", argparse.SUPPRESS, type=int, dest="training.num_learners"),  # retired
 }
 
 

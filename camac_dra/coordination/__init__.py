@@ -9,8 +9,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.migrations.names import MOVED, keep_importable
-
 if TYPE_CHECKING:
     from camac_dra.coordination.agent import Agent as Agent
     from camac_dra.coordination.agreement import make_agreement as make_agreement
@@ -37,10 +35,6 @@ _MODULES = {
 }
 
 __all__ = list(_MODULES)
-
-for _moved in MOVED:
-    if _moved.startswith(f"{__name__}."):
-        keep_importable(_moved)
 
 
 def __getattr__(name: str) -> Any:

@@ -7,14 +7,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.migrations.names import keep_importable
-
 if TYPE_CHECKING:
     from camac_dra.deployment.agents import deploy_agent as deploy_agent
 
 __all__ = ["deploy_agent"]
-
-keep_importable(f"{__name__}.running_shop")
 
 
 def __getattr__(name: str) -> Any:

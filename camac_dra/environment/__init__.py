@@ -14,7 +14,6 @@ from camac_dra.environment.dynamics import Dynamics
 from camac_dra.environment.foreign import ForeignVectorEnvironment
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.migrations.names import keep_importable
 
 if TYPE_CHECKING:
     from camac_dra.environment.adapters.pettingzoo import parallel_env
@@ -33,9 +32,6 @@ __all__ = [
     "VectorEnvironment",
     "parallel_env",
 ]
-
-for _gone in ("constraints", "faces", "faces.dicts", "faces.pettingzoo", "faces.rllib"):
-    keep_importable(f"{__name__}.{_gone}")
 
 
 def __getattr__(name: str) -> Any:

@@ -125,19 +125,6 @@ def migrate(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessage
     return result, retired
 
 
-def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
-    """Filter ``overrides`` (keyed by dotted path), dropping the retired settings that are safe to ignore.
-
-    Returns the remaining overrides, and the errors and warnings about retired settings.
-    """
-    retired = RetiredMessages()
-    for path in RETIRED.keys() & overrides.keys():
-        _check_retired(path, overrides[path], retired)
-    return {
-        path: value for path, value in overrides.items() if path not in RETIRED or path in retired.refused
-    }, retired
-
-
 def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
     default, detail = RETIRED[path]
     if value is None or value == default:

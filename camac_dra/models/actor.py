@@ -8,7 +8,6 @@ from typing import Any
 import torch
 from torch import nn
 
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.models.deciding import Decider
 from camac_dra.models.devices import device_of
 from camac_dra.models.distributions import ActionHead
@@ -16,7 +15,6 @@ from camac_dra.models.scaling import ObservationScaler
 from camac_dra.utils.errors import CheckpointError
 
 
-@keep_old_names(acting_weights="inference_weights", load_acting_weights="load_inference_weights")
 class Actor(nn.Module):
     """A policy network, which maps observations to the parameters of an action distribution.
 

@@ -14,7 +14,6 @@ from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.neighbours import Neighbours, graph_rows
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
@@ -22,7 +21,6 @@ from camac_dra.utils.errors import ConfigurationError, ModelError
 SHARED = "shared"  # name of the policy if all agents share one
 
 
-@keep_old_names(described="to_description")
 @dataclass(frozen=True)
 class PolicyMapping:
     """A mapping of N agents to the M policies that control them."""

@@ -16,7 +16,6 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.tables.cells import headings, numbers, timestamps
 from camac_dra.tables.cells.texts import sample_texts, share
 from camac_dra.tables.io.files import Cells
@@ -59,7 +58,6 @@ class Kind(Enum):
     NOTHING = "empty"
 
 
-@keep_old_names(says="has_topic")
 @dataclass(eq=False)
 class Column:
     """A table column, stored as a list of distinct cell texts and each row's index into that list.

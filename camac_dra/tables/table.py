@@ -128,10 +128,6 @@ class Table:
                 f"the month comes first in {month}. Rewrite the dates in the form 2024-12-31"
             )
 
-    # Aliases kept for backward compatibility.
-    refuse_unclear = check_unambiguous
-    refuse_mixed = check_date_order
-
     def _note_doubtful_decimals(self) -> None:
         """Add a note on the columns whose decimal separator may be wrong, one for each separator."""
         for sign, other in OTHER.items():

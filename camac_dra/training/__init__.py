@@ -9,8 +9,6 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.migrations.names import keep_importable
-
 if TYPE_CHECKING:
     from camac_dra.models.replay_buffer import ExperienceBuffer as ExperienceBuffer
     from camac_dra.training.algorithms.learner import Fragment as Fragment
@@ -33,17 +31,6 @@ _MODULES = {
 }
 
 __all__ = list(_MODULES)
-
-for _moved in (
-    "deploy",
-    "ray_session",
-    "rllib",
-    "rllib.algorithm",
-    "rllib.env_runner",
-    "rllib.session",
-    "sampling",
-):
-    keep_importable(f"{__name__}.{_moved}")
 
 
 def __getattr__(name: str) -> Any:

@@ -23,7 +23,7 @@ from camac_dra.training.algorithms.learner import Fragment, Learner, learner_cla
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.initial_agents import InitialAgents, load_initial_agents
 from camac_dra.training.metrics import LAG, Counters
-from camac_dra.training.rollout.interface import CentralRollout, LocalRollout, Rollout
+from camac_dra.training.rollout.interface import LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
@@ -131,7 +131,7 @@ class ArrayAlgorithm:
         described in `build_algorithm`.
         """
         config = learner.configure(config)
-        self._learner = learner
+        self.learner = learner
         torch.set_num_threads(config.training.torch_threads)
         keep_freed_memory()
         self.counters = Counters()
@@ -164,17 +164,6 @@ class ArrayAlgorithm:
         return LearningWorkers(config, factory, learner, self._interrupted)
 
     @property
-    def learner(self) -> Learner:
-        """The learner. Assigning another one does not affect workers that learn."""
-        return self._learner
-
-    @learner.setter
-    def learner(self, learner: Learner) -> None:
-        self._learner = learner
-        if isinstance(self._rollout, CentralRollout):
-            self._rollout.learner = learner
-
-    @property
     def team(self) -> PolicyMapping:
         """The mapping from agents to policies."""
         return self.learner.team
@@ -184,20 +173,10 @@ class ArrayAlgorithm:
         """The local env runner, or None if there are workers."""
         return self._rollout.env_runner if isinstance(self._rollout, LocalRollout) else None
 
-    @env_runner.setter
-    def env_runner(self, env_runner: EnvRunner | None) -> None:
-        if env_runner is not None:
-            self._rollout = LocalRollout(self.learner, env_runner)
-
     @property
     def processes(self) -> Rollout | None:
         """The workers, or None if there are none."""
         return None if isinstance(self._rollout, LocalRollout) else self._rollout
-
-    @processes.setter
-    def processes(self, processes: Rollout | None) -> None:
-        if processes is not None:
-            self._rollout = processes
 
     def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]

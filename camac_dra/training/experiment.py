@@ -90,9 +90,6 @@ class SessionOptions:
     trust: Trust = False  # which code a checkpoint may import, see `saved_config`
 
 
-Options = SessionOptions  # alias for backward compatibility
-
-
 class Experiment:
     """A training run with its directory, algorithm and training loop.
 

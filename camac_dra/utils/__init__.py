@@ -1,6 +1,5 @@
 """Configuration, files, logging and statistics. This layer imports only `camac_dra.migrations`."""
 
-from camac_dra.migrations.names import keep_importable, moved_from
 from camac_dra.utils.config.config_loader import ConfigLoader, EnvironmentValidator
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.file_handler import DataLoader, FileHandler
@@ -18,8 +17,3 @@ __all__ = [
     "MetricsExporter",
     "Visualizer",
 ]
-
-__getattr__ = moved_from(__name__)
-
-for _moved_module in ("config_loader", "loaded_config", "reports"):
-    keep_importable(f"{__name__}.{_moved_module}")

@@ -19,9 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from camac_dra.migrations.settings import filter_retired_overrides
 from camac_dra.utils import shell
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.job_paths import persistent_output_path, submitted_script
 from camac_dra.utils.schema.catalog import nearest, settings
@@ -280,10 +278,7 @@ def parse_arguments(
                 f"--{name}: is given twice, either directly or through a shorthand for the same setting. "
                 "Give it only once"
             )
-    overrides, retired = filter_retired_overrides(dict(pairs))
-    for name, reason in retired.ignored.items():
-        warn_once(f"--{name}: {reason}")
-    return args, overrides
+    return args, dict(pairs)
 
 
 def check_no_settings(args: argparse.Namespace, overrides: Mapping[str, Any]) -> None:

@@ -37,7 +37,7 @@ import json, sys, time
 import torch
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config_loader import build_config  # the path that older commits have too
+from camac_dra.utils.config.config_loader import build_config
 
 def take_turns():
     global started

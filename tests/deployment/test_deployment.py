@@ -15,7 +15,7 @@ from camac_dra.coordination.agreement import make_agreement
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.deployment.runtime.telemetry import format_summary
+from camac_dra.deployment.runtime.telemetry import format_lines, summary_lines
 from camac_dra.environment.allocation import serving
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -64,7 +64,7 @@ def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, proces
     assert (summary.decisions, summary.over_capacity, summary.fallbacks) == (30, 0, {})
     expected_cost = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
     assert (summary.rounds, summary.messages) == expected_cost  # counted per process, not per agent
-    assert "Decisions:   30" in format_summary(summary)
+    assert "Decisions:   30" in format_lines(summary_lines(summary))
 
 
 def policy_with_state(kind):

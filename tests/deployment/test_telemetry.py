@@ -13,7 +13,7 @@ from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime import telemetry as module
 from camac_dra.deployment.runtime.decision import Decision
 from camac_dra.deployment.runtime.ledger import CAPACITY_EXHAUSTED, SHADOW_ONLY, Shortfall
-from camac_dra.deployment.runtime.telemetry import Telemetry, format_summary
+from camac_dra.deployment.runtime.telemetry import Telemetry, format_lines, summary_lines
 
 
 def outcome(served: list[float], load: float = 0.5) -> Effect:
@@ -50,9 +50,9 @@ def test_metrics_match_the_recorded_decisions() -> None:
         {"cpu": {"a": 1.0, "b": 2.0}},
         {"cpu": {"a": 0.0, "b": 2.0}},
     )
-    assert "proposed by the agents, per decision: cpu 3 (actual 6)" in format_summary(summary)
-    assert "4.0 messages, 2.0 KiB per decision; 0.50 late or lost" in format_summary(summary)
-    assert "2 deaths, 1 restarts, back after 3.0 s" in format_summary(summary)
+    assert "proposed by the agents, per decision: cpu 3 (actual 6)" in format_lines(summary_lines(summary))
+    assert "4.0 messages, 2.0 KiB per decision; 0.50 late or lost" in format_lines(summary_lines(summary))
+    assert "2 deaths, 1 restarts, back after 3.0 s" in format_lines(summary_lines(summary))
 
 
 def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -69,7 +69,7 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_summary_has_default_values_before_the_first_decision() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
-    assert "late or lost" not in format_summary(summary)
+    assert "late or lost" not in format_lines(summary_lines(summary))
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,7 @@ def test_share_of_work_done_on_time_is_omitted_when_work_has_no_deadlines() -> N
         Decision(no_grants), no_grants, outcome([1.0, 1.0]), 0, 0, False
     )
     assert summary_of(telemetry).on_time is None
-    assert "On time" not in format_summary(summary_of(telemetry))
+    assert "On time" not in format_lines(summary_lines(summary_of(telemetry)))
 
 
 @pytest.mark.parametrize(("leftover", "jain"), [(1e-15, 1.0), (1e-3, 0.9)])

@@ -14,7 +14,7 @@ import pytest
 from camac_dra.environment import Environment
 from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.config.config_loader import ConfigLoader, as_dict, as_yaml, build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.schema import Config
 
 HERE = Path(__file__).parent / "configurations-05a069e"
@@ -24,7 +24,7 @@ SAID = {"pareto": "environment.objective_scales.fairness: 300.0 has no effect an
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: str(path.relative_to(HERE)))
 def test_files_are_taken_as_they_are(path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     config = build_config(path)
     assert [message.partition(" (line")[0] for message in caplog.messages] == (
         [SAID[path.stem]] if path.stem in SAID else []

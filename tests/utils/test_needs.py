@@ -21,7 +21,7 @@ from camac_dra.utils.config.requirements import (
     estimate_training,
     sampled,
 )
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.forecasting import forecast_problem
 
@@ -248,7 +248,7 @@ def test_workers_do_not_enlarge_the_iterations_of_many_agents(total_envs):
 
 
 def test_total_envs_is_reported_as_ignored_beside_num_envs(caplog):
-    say_once.cache_clear()
+    warn_once.cache_clear()
     build_config(None, {"training.total_envs": 64, "training.num_envs": 4})
     assert "training.total_envs: 64 has no effect with training.num_envs 4" in caplog.text
 

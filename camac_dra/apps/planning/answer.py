@@ -16,7 +16,6 @@ from camac_dra.apps.planning.progress import StageProgress
 from camac_dra.apps.planning.queues import TINY, QueueOutcome, Work, simulate_queues
 from camac_dra.apps.planning.rules import SHARING_RULES
 from camac_dra.apps.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
@@ -69,18 +68,6 @@ class CheapestCapacity:
     saved: float  # annual savings compared with today
 
 
-@keep_old_names(
-    more="growth_percent",
-    with_more="enough_after_growth",
-    if_patient="enough_by_deadline",
-    short="scarce_capacity",
-    if_short="value_share_if_scarce",
-    now="current_outcome",
-    then="pooled_outcome",
-    fewer="reduced_outcome",
-    hardly_enough="reduced_capacity",
-    grew="trend",
-)
 @dataclass(frozen=True)
 class ResourcePlan:
     """The planning result for one resource."""

@@ -17,7 +17,6 @@ import numpy as np
 from camac_dra.apps.planning.queues import Work
 from camac_dra.apps.planning.quotas import Quotas, read_quotas, resources_with_quotas
 from camac_dra.apps.planning.whole_jobs import Jobs
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.inference.steps import format_step
@@ -34,7 +33,6 @@ _DIGITS = 6  # decimals of a kW
 _UNIT_MISMATCH_RATIO = 30.0  # ratio between quota and peak demand beyond which a unit mismatch is assumed
 
 
-@keep_old_names(said="to_arguments")
 @dataclass(frozen=True)
 class Source:
     """The location of a demand table, and the user's options for interpreting the table."""
@@ -62,7 +60,6 @@ EXAMPLES = {
 EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed to match the bundled carbon data
 
 
-@keep_old_names(guessed="quotas_guessed")
 @dataclass(frozen=True)
 class Case:
     """The teams' demand for each resource, ready for simulation."""

@@ -23,7 +23,6 @@ import numpy as np
 
 from camac_dra.apps.planning.queue_loop import QUEUE, Arrivals, CompiledRule, Cursor, simulate_steps
 from camac_dra.environment.allocation.deadlines import Order
-from camac_dra.migrations.names import keep_old_names
 
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
@@ -44,7 +43,6 @@ class WorkClasses:
     of_agent: np.ndarray  # (N,)
 
 
-@keep_old_names(wanted="mean_demand")
 @dataclass(frozen=True)
 class Work:
     """The workload for one resource: each agent's demand, deadline and value, and each team's quota."""

@@ -186,9 +186,6 @@ class CapacityPlan:
         return page.write(Path(folder or runs_folder() / f"plan_{self.name}") / "report.html")
 
 
-Plan = CapacityPlan  # alias, kept for compatibility
-
-
 def parse_options(options: Mapping[str, Any]) -> tuple[Source, Question]:
     """Return the table and the question that parsed command-line options describe."""
     columns, source, question = (

@@ -19,10 +19,6 @@ from camac_dra.coordination.agreement.protocols import (
     make_agreement,
 )
 
-# Aliases kept for backward compatibility.
-Team = Negotiator
-Toll = CommunicationCost
-
 __all__ = [
     "OBJECTIVES",
     "TOPIC",
@@ -32,8 +28,6 @@ __all__ = [
     "MessageFaults",
     "Negotiator",
     "ProtocolAgreement",
-    "Team",
-    "Toll",
     "agreement_for",
     "make_agreement",
     "play_together",

@@ -260,11 +260,6 @@ def _format_share(share: float) -> str:
     return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
 
-def format_summary(summary: Summary) -> str:
-    """Return the summary as text."""
-    return format_lines(summary_lines(summary))
-
-
 def format_lines(lines: Mapping[str, str]) -> str:
     """Return texts beside their labels, in two columns."""
     return "\n".join(f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in lines.items())

@@ -14,7 +14,6 @@ import numpy as np
 import scipy
 from numpy.typing import ArrayLike, NDArray
 
-from camac_dra.migrations.names import keep_old_names
 from camac_dra.utils.errors import AllocationError, check_array, check_each
 
 # Amounts are 0 or at least this: then products and quotients of two of them neither overflow nor lose digits.
@@ -27,9 +26,6 @@ IndexArray = NDArray[np.intp]
 _DENSE_CELLS = 16_384
 
 
-@keep_old_names(
-    least_or="min_or_default", least_over_groups="min_over_groups", least_over_members="min_over_members"
-)
 @dataclass(frozen=True, eq=False, slots=True)
 class Groups:
     """An index of which agents share which capacity. Build it once with `from_membership`, then reuse it.

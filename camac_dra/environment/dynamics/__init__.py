@@ -3,9 +3,6 @@
 from camac_dra.environment.dynamics_api import Dynamics, Plan, dynamics_class, make_dynamics
 from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.environment.state import Offer, Outcome, World, repeated
-from camac_dra.migrations.names import keep_importable
-
-keep_importable(f"{__name__}.base")
 
 __all__ = [
     "Dynamics",

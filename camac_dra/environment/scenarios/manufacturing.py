@@ -38,7 +38,6 @@ from camac_dra.environment.scenarios.dispatching import (
     order_slack,
 )
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
-from camac_dra.migrations.names import moved_from
 from camac_dra.tables.orders import read_shops, select_shops
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -382,6 +381,3 @@ class Manufacturing(Dynamics):
             out[..., 10] = np.exp(-order_slack(world) / (LOOK_AHEAD * mean))
         out[~left] = 0.0
         return out
-
-
-__getattr__ = moved_from(__name__)

@@ -117,9 +117,6 @@ def warn_once(message: str) -> None:
     logger.warning(message)
 
 
-say_once = warn_once  # the earlier name, kept as an alias
-
-
 def plain(value: Any) -> Any:
     """Recursively convert mappings to dicts, tuples and arrays to lists, and NumPy scalars to built-ins."""
     if isinstance(value, Mapping):
