@@ -260,7 +260,8 @@ def test_text_files_have_portable_line_endings_and_paths(root: Path) -> None:
     absolute_paths = []
     missing_final_newline = []
     for path in tracked_files(root):
-        if path.suffix in suffixes and "data" not in path.relative_to(root).parts:  # keep data unmodified
+        is_verbatim = {"data", "rllib_checkpoint"} & set(path.relative_to(root).parts)
+        if path.suffix in suffixes and not is_verbatim:
             content = path.read_bytes()
             carriage_returns += [path] if b"\r" in content else []
             absolute_paths += [path] if str(root).encode() in content else []

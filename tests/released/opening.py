@@ -110,6 +110,11 @@ def scheduled(path: Path) -> Any:
     return {name: plain(trained[name]) for name in ("efficiency", "granted", "makespan", "gap", "tardiness")}
 
 
+def talked(path: Path) -> Any:
+    """Return the makespans of a talking shop's agents: trained, untrained and without messages."""
+    return {policy: plain(row["makespan"]) for policy, row in measures(path).items()}
+
+
 def dispatched(path: Path) -> Any:
     """Return the metrics of an order book's trained and untrained agents on two held-out shops."""
     names = ("tardiness", "on_time", "makespan")
@@ -131,8 +136,7 @@ def planned(path: Path) -> Any:
 
 def unpickled_plan(path: Path) -> Any:
     """Return the sentences about a pickled `Plan`."""
-    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
-        plan = pickle.loads(path.read_bytes())
+    plan = pickle.loads(path.read_bytes())
     return [plan.lateness(), *plan.summary()]
 
 
@@ -229,6 +233,23 @@ def trained_on(path: Path) -> Any:
     return plain(outputs)
 
 
+def restored(path: Path) -> Any:
+    """Return the weights of RLlib's own checkpoint, and its count of steps after one more iteration."""
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):  # RLlib's own
+        from ray.rllib.algorithms import Algorithm
+
+        from camac_dra.rllib import start_ray
+
+        start_ray()
+        algorithm = Algorithm.from_checkpoint(str(path.resolve()))
+        try:
+            weights = algorithm.learner_group.get_weights()["shared"]
+            steps = algorithm.train()["env_runners"]["num_env_steps_sampled_lifetime"]
+        finally:
+            algorithm.stop()
+    return {"weights": {name: plain(np.abs(value).sum()) for name, value in weights.items()}, "steps": steps}
+
+
 def computed(path: Path) -> Any:
     """Return the outputs of a stored model of eight inputs."""
     return plain(load_model(path)(torch.from_numpy(observations((8,), 2))).detach())
@@ -268,6 +289,7 @@ WAYS: dict[str, Callable[[Path], Any]] = {
         contents,
         evaluated,
         scheduled,
+        talked,
         dispatched,
         planned,
         unpickled_plan,
@@ -278,6 +300,7 @@ WAYS: dict[str, Callable[[Path], Any]] = {
         learned_on,
         held_on,
         trained_on,
+        restored,
         computed,
         unpickled,
         delivered,

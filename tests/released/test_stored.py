@@ -10,12 +10,21 @@ import pytest
 
 from tests.released.opening import WAYS
 
-RLLIB_RUNS = ("runs/rllib", "runs/job_shop", "runs/multi_agent_env", "runs/order_book")
+RUNS_ON_RAY = (
+    "rllib",
+    "rllib_third_party",
+    "multi_agent_env",
+    "job_shop",
+    "order_book",
+    "talking_shop",
+    "two_workers",
+)
 
 
 def case(folder: Path, name: str, way: str, expected: Any) -> Any:
-    """Return the parameters of one case. Resumed runs of RLlib share the tests' Ray."""
-    needs_ray = name in RLLIB_RUNS and way in ("resumed", "rewarded_on")
+    """Return the parameters of one case. Resumed runs of RLlib, or with workers, share the tests' Ray."""
+    is_resumed = way in ("resumed", "rewarded_on")
+    needs_ray = way == "restored" or (is_resumed and Path(name).name in RUNS_ON_RAY)
     marks = [pytest.mark.ray] if needs_ray else []
     return pytest.param(folder / name, way, expected, id=f"{folder.name}: {name} {way}", marks=marks)
 

@@ -22,7 +22,7 @@ from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.run import main
 from camac_dra.training import Trainer
-from camac_dra.training.experiment import Experiment, Options
+from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.reporting.progress import Display
@@ -200,7 +200,7 @@ def test_runs_go_on(copied: Any, name: str) -> None:
     (before,) = checkpoints_in(run / "checkpoints")
     old = read_checkpoint(before)
     with Experiment.resume(
-        run, {"training.num_episodes": 16}, Options(Listening(), trust=True)
+        run, {"training.num_episodes": 16}, SessionOptions(Listening(), trust=True)
     ) as experiment:
         assert experiment.algorithm.counters.env_steps == old.env_steps == 96
         assert experiment.loop.history.episode_rewards == old.metrics["training"]["episode_rewards"]
