@@ -41,7 +41,7 @@ def deploy_agent(
     """Run a subclass of `Agent` in Ray actors, as ``deploy --agent`` does, and return the result.
 
     The other arguments are the options of ``deploy`` with the same names. The result has the ``summary``,
-    the counts of the agents' errors in ``problems``, and a ``text()`` for the terminal.
+    the counts of incidents in ``problems``, and a ``text()`` for the terminal.
 
     Args:
         agent: the class, which may be defined in a script or notebook; its dotted path; or a
@@ -54,7 +54,7 @@ def deploy_agent(
     Raises:
         ConfigurationError, CheckpointError: an argument is invalid, or the combination cannot work.
         FleetError: the agents' processes fail to start, for example because the constructor raises.
-        AgentError: no agent ever returned a valid action in time.
+        AgentError: at the end, if an agent ever raised or returned an invalid action, or none ever decided.
         PlantError: the plant has failed for good.
         KeyboardInterrupt: Ctrl-C has stopped the deployment, after its current decision.
     """

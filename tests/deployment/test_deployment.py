@@ -168,8 +168,11 @@ def test_agent_and_plant_errors_are_counted_and_not_fatal() -> None:
     with deploy(config, ConstantPolicy(fail_after=3), plant, agents_per_actor=4) as deployment:
         assert deployment.run(5).decisions == 5
         assert deployment.fleet.deaths == 0
-        assert deployment.problems == {"the weights are missing": 2, "ConnectionResetError: reset by peer": 5}
-        assert deployment.telemetry.fallbacks == {"late": 8, "no_quorum": 8}
+        assert {problem.partition(" (")[0]: count for problem, count in deployment.problems.items()} == {
+            "ValueError: the weights are missing": 2,
+            "ConnectionResetError: reset by peer": 5,
+        }
+        assert deployment.telemetry.fallbacks == {"error": 8, "no_quorum": 8}
         assert deployment.run(5, stop=lambda: True).decisions == 5  # no further decisions
 
 

@@ -12,6 +12,7 @@ from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
 
+import numpy as np
 import pytest
 import torch
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
@@ -24,6 +25,7 @@ from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeploy
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.deciding import SilentDecider
 from camac_dra.models.factory import make_actor
 from camac_dra.models.policy_loading import RecordedPolicy
 from camac_dra.models.team import PolicyMapping
@@ -85,7 +87,9 @@ class ThreadFleet(Fleet):
 
     def request_decisions(self, inputs, seconds):
         with ThreadPoolExecutor(len(inputs)) as threads:
-            answers = threads.map(lambda index: self.hosts[index].decide(inputs[index]), inputs)
+            answers = list(threads.map(lambda index: self.hosts[index].decide(inputs[index]), inputs))
+        for index, answer in enumerate(answers):
+            self.on_answer(index, answer)
         return {n: replace(answer, step=answer.step - (n in self.late)) for n, answer in enumerate(answers)}
 
 
@@ -247,6 +251,16 @@ def forward(env, observations):
 
 
 @pytest.mark.slow
+def test_the_baseline_acts_for_an_agent_whose_action_is_not_finite(tmp_path):
+    config = make_config(environment__baselines=[COUNTING])
+    with deployed(config, make_policy(config), tmp_path) as deployment:
+        deployment.fleet.hosts[0]._decider = SilentDecider(lambda rows, masks: np.full((1, 1), np.inf))
+        deployment.run(3)
+    rows = {(row["agent"], row["decided_by"], row["fallback"]) for row in read_log(tmp_path)}
+    assert {row for row in rows if row[1] != "agents"} == {("a", "error", "counting")}
+    assert "actions must be finite" in str(deployment.agent_failure)
+
+
 def test_a_baseline_of_vmas_returns_batches(tmp_path):
     config = make_config(*PARITY["vmas"][:2], environment__baselines=[f"{__name__}.forward"])
     with deployed(config, make_policy(config), tmp_path) as deployment:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import sys
 from functools import partial
 from types import SimpleNamespace
@@ -219,7 +218,7 @@ def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol,
             assert decision.sources.tolist() == ["agents", "error", "error", "error"]
             assert not decision.requests[0].any()
             np.testing.assert_allclose(decision.requests[1:], np.minimum(state.askable, state.fair_share)[1:])
-        deployment.check_agents_decided()
+        assert "no plan for agent_1" in str(deployment.agent_failure)
         ((problem_text, count),) = deployment.problems.items()
         assert count == 15 == deployment.summary().fallbacks["error"]
     assert problem_text.startswith("KeyError: 'no plan for agent_1' (")
@@ -254,8 +253,8 @@ def test_agent_that_never_decides_is_an_error_with_a_reason(act, message):
     with local_deployment(failing, make_config(), per_actor=4) as deployment:
         deployment.run(2)
         (reason,) = deployment.problems
-        with pytest.raises(AgentError, match=f"Failing never returned a valid action.*{re.escape(message)}"):
-            deployment.check_agents_decided()
+        assert isinstance(deployment.agent_failure, AgentError)
+        assert reason in str(deployment.agent_failure)
     assert message in reason
 
 

@@ -56,7 +56,7 @@ def test_command_fails_if_no_decision_was_the_agents_own(capsys, caplog):
     output = capsys.readouterr()
     assert "Fallbacks:   30 error" in output.out
     assert "(30 times)" in output.out
-    assert "Broken never returned a valid action" in output.err
+    assert "an agent failed: KeyError: 'no plan for agent_0'" in output.err
     assert caplog.text.count("Traceback") == 1
 
 

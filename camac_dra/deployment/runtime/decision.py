@@ -15,6 +15,7 @@ import numpy as np
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant_state import PlantState
 from camac_dra.deployment.learning.background import LearningProgress
+from camac_dra.deployment.runtime.failures import Failure
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
 
@@ -59,6 +60,8 @@ class AgentAnswer:
     progress: LearningProgress | None = None  # result of an update that finished since the last answer
     updating: bool = False  # whether an update is running
     failed: np.ndarray | None = None  # (n,) bool, the user's agents whose code gave no valid action
+    failures: Mapping[str, Failure] = field(default_factory=dict)  # by the error's type and location
+    has_raised: bool = False  # the whole process failed to decide, so only ``failures`` has a meaning
 
 
 @dataclass(slots=True)
@@ -73,6 +76,13 @@ class Decision:
     cost: CommunicationCost = field(default_factory=CommunicationCost)
     sources: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) source of each request
     prices: np.ndarray | float = np.nan  # (N or 1, R) premium over the tariff, in mean weights; or NaN
+
+
+def fallback_reason(answer: AgentAnswer | None, *, is_dead: bool) -> str:
+    """Return why a process has no usable answer, given its latest ``answer`` if there is one."""
+    if is_dead:
+        return DEAD
+    return ERROR if answer is not None and answer.has_raised else LATE
 
 
 def fallback_requests(state: PlantState, prices: int | None) -> np.ndarray:
@@ -98,7 +108,7 @@ def merge_answers(
     machine that the agent represents is still running, so it still needs resources. An agent falls back in
     these cases:
 
-    - Its process is dead.
+    - Its process is dead, or its policy has raised an error.
     - Its answer is missing, is more than one step old, has the wrong shape or is not finite.
     - Its observation is not finite.
     - It is a user's agent whose code failed. It still counts towards the quorum.
@@ -126,7 +136,10 @@ def merge_answers(
     sources[~state.present] = ABSENT
     decision.fallbacks = Counter(source for source in sources.tolist() if source not in (AGENTS, ABSENT))
     num_present = int(state.present.sum())
-    if ((sources == AGENTS) | (sources == OUTDATED) | (sources == ERROR)).sum() < quorum * num_present:
+    has_answered = (sources == AGENTS) | (sources == OUTDATED) | (sources == ERROR)  # (N,)
+    for process, answer in answers.items():
+        has_answered[members[process]] &= not answer.has_raised
+    if has_answered.sum() < quorum * num_present:
         decision.fallbacks[NO_QUORUM] = num_present
         decision.requests = fallback
         sources[(sources == AGENTS) | (sources == OUTDATED)] = NO_QUORUM
@@ -157,10 +170,8 @@ def _accept_answers(
     has_finite_observation = np.isfinite(state.observations).reshape(len(fallback), -1).all(axis=1)  # (N,)
     for process, agents in enumerate(members):
         answer = answers.get(process)
-        if process in dead:
-            sources[agents] = DEAD
-        elif answer is None or answer.step < state.step - 1:
-            sources[agents] = LATE
+        if process in dead or answer is None or answer.has_raised or answer.step < state.step - 1:
+            sources[agents] = fallback_reason(answer, is_dead=process in dead)
         elif answer.requests.shape == (len(agents), *fallback.shape[1:]):
             rows = answer.requests.reshape(len(agents), -1)
             valid = has_finite_observation[agents] & ((rows >= 0.0) & (rows < np.inf)).all(axis=1)

@@ -46,7 +46,6 @@ from camac_dra.training.online_learning import learns_online, make_online_settin
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
-    AgentError,
     CamacError,
     CapabilityError,
     ConfigurationError,
@@ -123,6 +122,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     """Start the bus and the agents, run the decision loop, shut down and return the result.
 
     Ctrl-C, SIGTERM and SIGHUP stop the loop after the current decision, without waiting for a hung plant.
+    An agent's error does not stop it: fallbacks stand in, and the error becomes the result's ``failure``.
 
     Raises:
         CapabilityError: the problem or the agents do not support an option of the request.
@@ -173,14 +173,14 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
             _make_decisions(deployment, steps, stop, say)
-        except (PlantError, FleetError, AgentError) as error:
+        except (PlantError, FleetError) as error:
             failures.append(error)
         summary = deployment.summary()
     return Deployed(
         summary,
         stop.signal_number,
         deployment.problems,
-        failure=next(iter(failures), None),
+        failure=next(iter(failures), deployment.agent_failure),
         figures=report.figures,
         simulated=request.plant is None,
         learned=None if learning is None else _learning_result(learning),
@@ -205,7 +205,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     refuse_allocation_options(name for name, is_given in given.items() if is_given)
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
-    failure = None
+    failure: CamacError | None = None
     with ExitStack() as stack:
         join_cluster(config, request, stack, say)
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
@@ -214,7 +214,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         for note in action_mode_notes(policy.action_mode):
             say(note)
         say(describe_plant(plant, request.plant, options.interval, shadow=False))
-        say(f"The fallback for dead or late agents: {plant.baseline_name or DEFAULT_ACTION}")
+        say(f"The fallback for dead, late or failing agents: {plant.baseline_name or DEFAULT_ACTION}")
         stack.enter_context(ray_session(1, check_memory=config.training.check_memory))
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
         report = Reporter(say, steps, None, _open_events(folder, stack))
@@ -230,6 +230,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         except (PlantError, FleetError) as error:
             failure = error
         summary = deployment.summary()
+    failure = failure or deployment.agent_failure
     simulated = request.plant is None
     cut_off = find_cut_off(
         ForeignFactory.of(problem),
@@ -277,8 +278,6 @@ def _make_decisions(
     else:
         say(f"Making {steps} decision{'s' * (steps > 1)}")
         deployment.run(steps, lambda: bool(stop))
-    if isinstance(deployment, UserAgentDeployment):
-        deployment.check_agents_decided()
 
 
 def _learning_result(store: LearningStore) -> LearningResult:

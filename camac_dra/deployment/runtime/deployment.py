@@ -182,6 +182,7 @@ class Deployment(DecisionLoop[Summary]):
         state = self._call(self.plant.observe, PlantState)
         observed = time.monotonic()
         decision = self.last_decided = self._decide(state)
+        self._sources.update(decision.sources)
         grants = self._call(partial(self.plant.allocate, decision.requests), np.ndarray)
         over_capacity = self._exceeds_capacity(grants, state.capacity)
         latency = time.monotonic() - observed

@@ -9,7 +9,7 @@ import pickle
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Protocol
 
@@ -22,10 +22,12 @@ from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, BroadcastExchange
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.failures import Failure, add_failure
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Decider, Heard, Prepared, sums_messages
 from camac_dra.training.online_learning import LearnerState, OnlineSettings
+from camac_dra.utils.imports import exit_as_error
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
@@ -71,14 +73,21 @@ class Host(ABC):
         self._episode_start = 0
         self._make_channel = partial(Channel, spec.agents, spec.mailboxes, bus=bus, faults=spec.faults)
         self._exchange: MessageExchange | BroadcastExchange | None = None
+        self._failures: dict[str, Failure] = {}  # in this decision
 
     def decide(self, inputs: DecisionInputs) -> AgentAnswer:
-        """Return the decision of this process's agents for one step."""
+        """Return the decision of this process's agents for one step, or the error that prevented it."""
+        self._failures = {}
         if inputs.episode_start != self._episode_start:
             self._episode_start = inputs.episode_start
             self._begin_episode()
         with self._bus.batched():
-            return self._answer(inputs, time.monotonic())
+            try:
+                with exit_as_error():
+                    return replace(self._answer(inputs, time.monotonic()), failures=self._failures)
+            except Exception as error:  # noqa: BLE001 - a user's network may raise anything
+                add_failure(self._failures, self._mailbox, error)
+                return AgentAnswer(-1, np.empty(0), failures=self._failures, has_raised=True)
 
     @abstractmethod
     def _answer(self, inputs: DecisionInputs, started: float) -> AgentAnswer:

@@ -16,12 +16,12 @@ import numpy as np
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
-from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.decision import AGENTS, FALLBACKS, OUTDATED, AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
-from camac_dra.utils.errors import ConfigurationError, OutputError, PlantError
+from camac_dra.utils.errors import AgentError, ConfigurationError, OutputError, PlantError
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
@@ -105,6 +105,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         self._episode_start = 0
         self._cut: frozenset[str] = frozenset()
         self._members: list[np.ndarray] = []  # the agents of each process
+        self._failures: dict[str, str] = {}  # the summary of the first error of each kind
+        self._sources: set[str] = set()  # of all requests, actions or bids so far
         specs = []
         if policy is not None:
             count = len(agents)
@@ -117,6 +119,7 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
         # The queues carry batches of a user's messages, which may hold only one message each.
         self._start(specs, coordination.max_queue_size * len(agents) + _SPARE_BATCHES, say)
+        self.fleet.on_answer = self._on_answer
         self._started = time.monotonic()
         self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)
 
@@ -150,6 +153,16 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         """
         self._run(decisions, stop)
         return self.summary()
+
+    @property
+    def agent_failure(self) -> AgentError | None:
+        """The error to end with if an agent's code has ever failed, or if only fallbacks have decided."""
+        if self._failures:
+            return AgentError(f"an agent failed: {next(iter(self._failures.values()))}")
+        reasons = [reason for source, reason in FALLBACKS.items() if source in self._sources]
+        if reasons and self._sources.isdisjoint((AGENTS, OUTDATED)):
+            return AgentError(f"no agent ever decided. Each fell back, because {' or '.join(reasons)}")
+        return None
 
     def close(self) -> None:
         """Stop the agents, the bus and the background threads."""
@@ -210,6 +223,14 @@ class DecisionLoop(ABC, Generic[SummaryType]):
 
     def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:
         return self.fleet.request_decisions(inputs, timeout)
+
+    def _on_answer(self, process: int, answer: AgentAnswer) -> None:
+        """Count the errors in an answer, even in a late one, and show one traceback for each kind."""
+        for kind, failure in answer.failures.items():
+            if kind not in self._failures:
+                self._failures[kind] = failure.summary
+                _log.error("An agent failed: %s", f"{failure.summary}\n{failure.traceback}".strip())
+            self.fleet.problems[self._failures[kind]] += failure.count
 
     def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:
         """Report a decision's metrics, together with those of the processes, the bus and online learning."""

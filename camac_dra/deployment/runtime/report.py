@@ -60,7 +60,7 @@ class Deployed:
     summary: Summary
     signal_number: int | None  # the signal that stopped it early, if any
     problems: dict[str, int]  # counts of the errors from agents and the plant
-    failure: CamacError | None = None  # error that stopped it early or broke the shutdown
+    failure: CamacError | None = None  # of the plant, the agents or the shutdown
     figures: Sequence[Mapping[str, float]] = ()  # metrics of the last decisions, by TensorBoard tag
     simulated: bool = True  # whether there was no real plant
     learned: LearningResult | None = None  # None: the agents were frozen
@@ -160,7 +160,7 @@ class Deployed:
         """Return the failure, the problems and the fallbacks. ``choices`` names the agents' decisions."""
         cautions = self.problem_lines() + self._cut_off_lines()
         if self.failure is not None:
-            cautions.insert(0, f"The deployment ended early: {self.failure}")
+            cautions.insert(0, f"The deployment failed: {self.failure}")
         if self.summary.fallbacks:
             cautions.append(
                 f"Some agents gave no usable answer in time, so fallback {choices} were used: "

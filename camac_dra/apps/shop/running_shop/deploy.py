@@ -34,6 +34,7 @@ from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
+    CamacError,
     CapabilityError,
     ConfigurationError,
     FleetError,
@@ -117,7 +118,8 @@ def deploy_shop(
     """Dispatch a shop until ``request.steps`` decisions are made, ``stop()`` is true, or a signal arrives.
 
     ``shop`` may also be a value of ``--plant``. ``config`` defaults to the checkpoint's. If the shop fails
-    for good after its first state, or never accepts a start, the error is the result's ``failure``.
+    for good after its first state, or never makes a start, or an agent fails, the error is the result's
+    ``failure``.
 
     Raises:
         ConfigurationError: the agents are not those of an order book, or the shop cannot be read.
@@ -139,7 +141,7 @@ def deploy_shop(
         describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),
     ):
         say(note)
-    failure = None
+    failure: CamacError | None = None
     with ExitStack() as stack:
         join_cluster(problem, common, stack, say)
         stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
@@ -169,6 +171,7 @@ def deploy_shop(
         try:
             deployment.run(steps or sys.maxsize, lambda: bool(signal or stop()))
             deployment.check_success()
+            failure = deployment.agent_failure
         except (PlantError, FleetError) as error:
             failure = error
         summary = deployment.summary()

@@ -29,7 +29,7 @@ from camac_dra.apps.shop.running_shop.report import ShopSummary
 from camac_dra.apps.shop.running_shop.state import Operation, ShopState, name_of, read_state
 from camac_dra.apps.shop.running_shop.watch import Watch, describe
 from camac_dra.coordination.agreement import CommunicationCost
-from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, DEAD, LATE, NOT_FINITE
+from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, fallback_reason
 from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.ledger import FILE, RuntimeMetrics, append_rows
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
@@ -78,7 +78,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
     - Whatever keeps work from starting is named and set aside (see `Watch`), and the rest goes on.
     - A state that is malformed as a whole is counted as a problem, and nothing is sent.
     - A decision waits for the agents for at most the message timeout, over all of its auctions.
-    - The order of a dead or late agent wins exactly if the rule prefers it to all other bidders.
+    - The order of a dead, late or failing agent wins exactly if the rule prefers it to all other bidders.
     """
 
     def __init__(
@@ -249,11 +249,10 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         for process, own in seats.items():
             answer = answers.get(process)
             if answer is None or answer.step != number:
-                sources[own] = DEAD if process in dead + self.fleet.dead else LATE
-            elif np.isfinite(answer.requests).all():
-                bids[own] = answer.requests
+                sources[own] = fallback_reason(answer, is_dead=process in dead + self.fleet.dead)
             else:
-                sources[own] = NOT_FINITE
+                bids[own] = answer.requests
+        self._sources.update(sources)
         missing = sources != AGENTS
         decision.fallbacks += zip(agents[missing].tolist(), sources[missing], strict=True)
         return bids, sources

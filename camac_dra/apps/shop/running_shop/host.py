@@ -11,6 +11,7 @@ import numpy as np
 
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.host import Host
+from camac_dra.utils.errors import ActionError, check_each
 
 
 @dataclass(frozen=True)
@@ -34,6 +35,7 @@ class BidderHost(Host):
         bidders: Bidders = inputs.state
         # As one agent in K environments; its index keeps the processes' sampled bids independent.
         bids = self._policy.actions(bidders.features[:, None], self.agent_indices[:1])
+        check_each("bids", bids, np.isfinite(bids), "finite", ActionError)
         return AgentAnswer(bidders.number, bids.ravel())
 
     def _neighbours(self) -> tuple[np.ndarray, np.ndarray]:

@@ -10,22 +10,20 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-import numpy as np
-
 from camac_dra.coordination.agent import Agent
-from camac_dra.coordination.plant import Effect, Plant
-from camac_dra.deployment.runtime.decision import AGENTS, FALLBACKS, OUTDATED, AgentAnswer, DecisionInputs
+from camac_dra.coordination.plant import Plant
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy, Host
 from camac_dra.deployment.runtime.telemetry import Summary
 from camac_dra.deployment.runtime.user_agents.batches import send_batch
 from camac_dra.deployment.runtime.user_agents.host import AgentSpec, UserAgentHost
 from camac_dra.deployment.runtime.user_agents.message_ledger import MessageLedger
-from camac_dra.deployment.runtime.user_agents.output import OutputWriter
+from camac_dra.deployment.runtime.user_agents.output import write_output
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.utils.config.config_loader import import_callable, import_path
 from camac_dra.utils.customisation import accepts, warn_if_nothing_is_overridden
-from camac_dra.utils.errors import AgentError, ConfigurationError
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.base import DOTTED, shown
 
@@ -88,9 +86,6 @@ class UserAgentDeployment(Deployment):
         self._make_agent = make_agent
         super().__init__(plant, policy, coordination, options, **keywords)
         self._ledger = MessageLedger(len(self.fleet))
-        self._output = OutputWriter(self.fleet.problems)
-        self._has_own_decision = False
-        self.fleet.on_answer = self._on_answer
         self.fleet.on_loss = self._on_loss
         self._cleanup.callback(self.fleet.call_idle, "close_agents", self._timeout)
         if self.options.chaos.drop or self.options.chaos.delay:
@@ -106,26 +101,9 @@ class UserAgentDeployment(Deployment):
     def _reads_own_rows(self, policy: BatchPolicy | None) -> bool:
         return False  # a user's agent may read its whole observation
 
-    def step(self) -> Effect:
-        """Make one decision and apply it, as `Deployment.step` does."""
-        effect = super().step()
-        assert self.last_decided is not None
-        sources = self.last_decided.sources
-        self._has_own_decision |= bool(np.any((sources == AGENTS) | (sources == OUTDATED)))
-        return effect
-
     def summary(self) -> Summary:
         """Return a summary of all decisions so far, with the counts of the agents' messages."""
         return replace(super().summary(), agent_messages=self._ledger.counts())
-
-    def check_agents_decided(self) -> None:
-        """Raise `AgentError` if all decisions so far were fallbacks."""
-        if self.telemetry.fallbacks and not self._has_own_decision:
-            reasons = self.fleet.problems or [FALLBACKS.get(name, name) for name in self.telemetry.fallbacks]
-            raise AgentError(
-                f"--agent: {_agent_type(self._make_agent).__name__} never returned a valid action in time, "
-                f"so only fallbacks ran. The first reason: {next(iter(reasons))}"
-            )
 
     def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:
         cut = {index for index, agents in enumerate(self._members) if self._agents[agents[0]] in self._cut}
@@ -141,7 +119,8 @@ class UserAgentDeployment(Deployment):
         self._ledger.resend(partial(send_batch, self.bus))  # their receivers may be waiting already
 
     def _on_answer(self, process: int, answer: AgentAnswer) -> None:
-        assert isinstance(answer, UserAnswer)
-        if answer.receipt is not None:
-            self._ledger.add(process, answer.receipt)
-        self._output.write(answer.output)
+        if isinstance(answer, UserAnswer):  # otherwise, the trained policy has raised
+            if answer.receipt is not None:
+                self._ledger.add(process, answer.receipt)
+            write_output(answer.output)
+        super()._on_answer(process, answer)

@@ -20,10 +20,11 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant_state import PlantState
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import DecisionInputs, fallback_requests
+from camac_dra.deployment.runtime.failures import add_failure, user_traceback
 from camac_dra.deployment.runtime.host import HostSpec
 from camac_dra.deployment.runtime.user_agents.agent_bus import AgentBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange
-from camac_dra.deployment.runtime.user_agents.output import OutputRecorder, user_traceback
+from camac_dra.deployment.runtime.user_agents.output import OutputRecorder
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
 from camac_dra.deployment.runtime.user_agents.trained_actions import TrainedActions, TrainedModel
@@ -107,10 +108,11 @@ class UserAgentHost(AgentHost):
     def close_agents(self) -> UserAnswer:
         """Call each agent's `Agent.close`, and return only their errors and output."""
         self._batches.close()
+        self._failures = {}
         with self._output.capturing():
             for position, agent in enumerate(self._agents):
                 self._guarded(position, agent.close)
-        return UserAnswer(0, np.empty(0), output=self._output.take())
+        return UserAnswer(0, np.empty(0), failures=self._failures, output=self._output.take())
 
     def _begin_episode(self) -> None:
         super()._begin_episode()
@@ -148,7 +150,7 @@ class UserAgentHost(AgentHost):
         for position, (name, bus) in enumerate(self._buses.items()):
             self._guarded(position, _poll_all, self._agents[position], bus)
             for error in bus.errors:
-                self._output.add_error(name, error)
+                add_failure(self._failures, name, error)
                 self._has_failed[position] = True
             self._batches.receipt.rejected += len(bus.errors) + len(bus.inbox)
             bus.errors.clear()
@@ -192,7 +194,7 @@ class UserAgentHost(AgentHost):
             with exit_as_error():
                 function(*arguments)
         except Exception as error:  # noqa: BLE001 - one agent's error must not stop the others
-            self._output.add_error(self._environment.agent_ids[self.agent_indices[position]], error)
+            add_failure(self._failures, self._environment.agent_ids[self.agent_indices[position]], error)
             self._has_failed[position] = True
 
 
