@@ -1,4 +1,4 @@
-"""A shipped configuration keeps its settings and data: better ones get a new name.
+"""``--storage`` finds the stored runs of the shipped configurations.
 
 ``run_names.json`` has the name that ``--storage`` derives from each, with every default filled in. To add new
 configurations and sizes, run ``python -m tests.released.test_shipped_configurations``.
