@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import glob
 import os
+import pickle
 import shutil
 import tempfile
 import time
@@ -21,9 +23,9 @@ from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import job_environment
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.layout import Layout
-from camac_dra.utils.upload.manifest import PACKAGE, Manifest, Original, source_digest
+from camac_dra.utils.upload.manifest import FILE, PACKAGE, Manifest, Original, source_digest
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
-from camac_dra.utils.upload.selection import Selection, select_files, size_text
+from camac_dra.utils.upload.selection import Selection, is_private, select_files, size_text
 from camac_dra.utils.upload.texts import possible_paths
 from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code, top_level_module
 
@@ -52,9 +54,11 @@ def packed(
     """Prepare the upload for running ``configs``, with further data ``files``. It lasts until the block ends.
 
     The current folder becomes the workers' working directory. It is uploaded whole if it holds the user's
-    code, and otherwise only for the files that the settings name. ``names`` are dotted paths of further code.
+    code and not the home folder. Otherwise only that code and the files that the settings name are. ``names``
+    are dotted paths of further code.
 
     Raises:
+        ConfigurationError: the files are too large, or the settings name the whole home folder.
         OutputError: the copies cannot be written.
     """
     created_ns = time.time_ns()
@@ -79,7 +83,7 @@ def packed(
         folder = Path(temporary)
         with output_errors(folder):
             _copy(selection, layout, folder)
-            manifest.write(folder / PACKAGE)
+            (folder / PACKAGE / FILE).write_bytes(pickle.dumps(manifest))
             (folder / "work" / _STAMP).write_text(str(created_ns))
         yield Packed(_runtime_env(folder, layout, manifest), _summary(layout, selection, manifest))
 
@@ -116,7 +120,7 @@ def _runtime_env(folder: Path, layout: Layout, manifest: Manifest) -> dict[str, 
     job = job_environment() or {}
     runtime_env: dict[str, Any] = {
         "py_modules": [*job.get("py_modules", ()), str(OWN_PACKAGE), str(folder / PACKAGE)],
-        "excludes": ["*.pyc"],  # and not all of __pycache__, so that nodes can reuse Numba's cache
+        "excludes": ["*.pyc", *_private_in_package()],  # not __pycache__, so that nodes reuse Numba's cache
     }
     if not layout.is_jobs:
         runtime_env["working_dir"] = str(folder / "work")
@@ -127,20 +131,21 @@ def _runtime_env(folder: Path, layout: Layout, manifest: Manifest) -> dict[str, 
     return runtime_env
 
 
-def _job_files(folder: Path) -> dict[Path, int]:
-    files = (file for file in sorted(folder.rglob("*")) if file.is_file() and "__pycache__" not in file.parts)
-    return {file: file.stat().st_size for file in files}
+def _private_in_package() -> list[str]:
+    """Return patterns for the credentials that a user keeps in this package, which Ray uploads in place."""
+    paths = (
+        path for path in OWN_PACKAGE.rglob("*") if path.suffix != ".py" and "__pycache__" not in path.parts
+    )
+    return [f"/{glob.escape(path.relative_to(OWN_PACKAGE).as_posix())}" for path in paths if is_private(path)]
 
 
 def _summary(layout: Layout, selection: Selection, manifest: Manifest) -> str:
-    parts = ["camac-dra"]
+    parts = ["camac-dra", *["the job's folder"] * layout.is_jobs]
     for folder in layout.targets:
-        files = _job_files(folder) if layout.is_jobs else selection.files
-        if sizes := {file: size for file, size in files.items() if file.is_relative_to(folder)}:
+        if sizes := {file: size for file, size in selection.files.items() if file.is_relative_to(folder)}:
             names = format_some_names(str(file.relative_to(folder)) for file in sizes)
             count = f"{len(sizes):,} file{'s' * (len(sizes) > 1)}"
-            source = "the job" if layout.is_jobs else folder
-            parts.append(f"{count} of {source} ({size_text(sum(sizes.values()))}: {names})")
+            parts.append(f"{count} of {folder} ({size_text(sum(sizes.values()))}: {names})")
     parts += [f"{file} ({size_text(size)})" for file, size in selection.data.items()]
     compared = {named.compared or "" for named in manifest.paths.values()}
     absolute = sorted(path for path in compared if os.path.isabs(os.path.expanduser(path)))

@@ -1,141 +1,94 @@
-"""The patterns of ``.gitignore`` and ``.rayignore`` files, applied as git does.
+"""Ask git which paths the ``.gitignore`` and ``.rayignore`` files exclude.
 
-Git, if it is installed, tells where a repository's further patterns are. The matching is done here, so it
-also works outside a repository, below links, and with ``.rayignore`` overriding git's patterns.
-
-The pathspec library, which Ray uses, lets a pattern match everything below a folder. It therefore loses files
-that a later pattern takes back in, as after ``data/**`` and ``!data/keep.csv``.
+Git reads no ``.rayignore``, follows no link and needs a repository. So it is asked about a temporary
+repository that mirrors the user's folders, each with all of its rules in one ``.gitignore``.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import subprocess
-from collections.abc import Sequence
-from dataclasses import dataclass
-from fnmatch import fnmatchcase
-from glob import escape
+from collections.abc import Iterable
 from pathlib import Path
-from subprocess import DEVNULL
 
-FILES = (".gitignore", ".rayignore")  # a later one overrides an earlier one
-GIT_SECONDS = 30.0
-_ANY_FOLDERS = "**"
+from camac_dra.utils.errors import ConfigurationError
 
 
-@dataclass(frozen=True)
-class _Pattern:
-    folder: Path  # that states it
-    parts: tuple[str, ...]  # for `fnmatchcase`, or `_ANY_FOLDERS`
-    is_negated: bool
-    is_for_folders: bool
-    is_from_rayignore: bool
-
-    @classmethod
-    def parse(cls, line: str, folder: Path, file: str) -> _Pattern:
-        text = re.sub(r"(?<!\\) +$", "", line.removeprefix("!"))
-        glob = text.removesuffix("/")
-        parts = [_for_fnmatch(part) for part in glob.removeprefix("/").split("/")]
-        if "/" not in glob:
-            parts.insert(0, _ANY_FOLDERS)
-        if parts[-1] == _ANY_FOLDERS:  # at the end, it needs at least one name
-            parts.append("*")
-        return cls(folder, tuple(parts), line.startswith("!"), text.endswith("/"), file == ".rayignore")
-
-    def matches(self, path: Path, is_folder: bool) -> bool:
-        names = path.parts[len(self.folder.parts) :]
-        return (is_folder or not self.is_for_folders) and _match(self.parts, names)
-
-
-@dataclass(frozen=True)
 class IgnoreRules:
-    """The patterns that apply in a folder. The last one that matches a path decides."""
+    """The rules for the paths below ``root``, mirrored in the empty folder ``mirror``.
 
-    patterns: tuple[_Pattern, ...] = ()
+    Those of an enclosing repository count, unless they ignore the current folder, which the user has chosen.
+    """
 
-    @classmethod
-    def above(cls, folder: Path) -> IgnoreRules | None:
-        """Return the rules that ``folder`` inherits from its repository, or None if they ignore it whole.
+    def __init__(self, root: Path, mirror: Path) -> None:
+        self._mirror = mirror
+        self._git_lines: dict[Path, int] = {}  # in each file of the mirror, before those of .rayignore
+        top = next((path for path in (root, *root.parents) if os.path.exists(path / ".git")), root)
+        for folder in reversed([path for path in (root, *root.parents) if path.is_relative_to(top)]):
+            if Path.cwd().is_relative_to(folder) and self.match([folder])[0]:
+                while self._git_lines:
+                    self._git_lines.popitem()[0].unlink()
+            self.enter(folder)
 
-        Rules that ignore the current folder are dropped, since the user has chosen to work in it.
-        """
-        top = next((path for path in (folder, *folder.parents) if os.path.exists(path / ".git")), folder)
-        rules = cls()
-        parent = top
-        for name in folder.relative_to(top).parts:
-            rules = rules.inside(parent)
-            parent /= name
-            if rules.ignores(parent, is_folder=True):
-                if not Path.cwd().is_relative_to(parent):
-                    return None
-                rules = cls()
-        return rules
+    def enter(self, folder: Path) -> None:
+        """Add the rules that ``folder`` states. Its ``.rayignore`` overrides git's."""
+        of_git = [line for file in _git_files(folder) for line in _read_lines(folder / file)]
+        if lines := of_git + _read_lines(folder / ".rayignore"):
+            file = self._mirrored(folder) / ".gitignore"
+            file.parent.mkdir(parents=True, exist_ok=True)
+            file.write_bytes(b"\n".join(lines))
+            self._git_lines[file] = len(of_git)
 
-    def inside(self, folder: Path) -> IgnoreRules:
-        """Return these rules together with those that ``folder`` states."""
-        files = *_exclude_files(folder), *FILES
-        own = [_Pattern.parse(line, folder, file) for file in files for line in _read_lines(folder / file)]
-        return IgnoreRules((*self.patterns, *own))
+    def match(self, paths: Iterable[Path]) -> tuple[set[Path], set[Path]]:
+        """Return the ignored ``paths``, and those that a ``.rayignore`` takes back in by their exact name."""
+        ignored: set[Path] = set()
+        included: set[Path] = set()
+        if not self._git_lines:
+            return ignored, included
+        originals = {str(self._mirrored(path)): path for path in paths}
+        for mirrored, path in originals.items():
+            if os.path.isdir(path):  # some patterns match only folders
+                os.makedirs(mirrored, exist_ok=True)
+        repository = "--git-dir=.git", "--work-tree=.", "-c", f"core.excludesFile={os.devnull}"
+        _git(self._mirror, *repository, "init", "--template=")
+        query = "check-ignore", "--no-index", "--verbose", "--stdin", "-z"
+        fields = _git(self._mirror, *repository, *query, stdin="\0".join(originals)).split("\0")
+        for start in range(0, len(fields) - 1, 4):
+            file, line, pattern, mirrored = fields[start : start + 4]
+            path = originals[mirrored]
+            if not pattern.startswith("!"):
+                ignored.add(path)
+            elif Path(pattern[1:]).name == path.name and int(line) > self._git_lines[self._mirror / file]:
+                included.add(path)
+        return ignored, included
 
-    def ignores(self, path: Path, *, is_folder: bool) -> bool:
-        """Return whether the rules exclude ``path``, whose folder they do not exclude."""
-        for pattern in reversed(self.patterns):
-            if pattern.matches(path, is_folder):
-                return not pattern.is_negated
-        return False
-
-    def includes_by_name(self, path: Path) -> bool:
-        """Return whether a ``.rayignore`` takes ``path`` back in by its exact name."""
-        return any(
-            pattern.is_from_rayignore and pattern.is_negated and pattern.matches(path, path.is_dir())
-            for pattern in self.patterns
-            if pattern.parts[-1] == path.name
-        )
+    def _mirrored(self, path: Path) -> Path:
+        return self._mirror.joinpath("root", *path.parts[1:])
 
 
-def _exclude_files(folder: Path) -> list[str]:
-    """Return the user's and the repository's exclude files, if ``folder`` is the top of a repository."""
+def _git_files(folder: Path) -> list[str]:
+    """Return git's ignore files for ``folder``. A later one overrides an earlier one."""
     if not os.path.exists(folder / ".git"):
-        return []
+        return [".gitignore"]
     settings = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    return [
-        _ask_git(folder, "config", "--path", "core.excludesFile") or f"{settings}/git/ignore",
-        _ask_git(folder, "rev-parse", "--git-path", "info/exclude") or ".git/info/exclude",
-    ]
+    personal = _git(folder, "config", "--path", "core.excludesFile", check=False).strip()
+    local = _git(folder, "rev-parse", "--git-path", "info/exclude", check=False).strip()
+    return [personal or f"{settings}/git/ignore", local or ".git/info/exclude", ".gitignore"]
 
 
-def _ask_git(folder: Path, *arguments: str) -> str:
-    """Return git's answer, which is empty if git is missing or fails."""
+def _git(folder: Path, *arguments: str, stdin: str = "", check: bool = True) -> str:
+    """Return git's output. The exit code 1, which means that nothing was found, passes the ``check``."""
     try:
-        answer = subprocess.check_output(["git", *arguments], cwd=folder, stderr=DEVNULL, timeout=GIT_SECONDS)
-    except (OSError, subprocess.SubprocessError):
-        return ""
-    return os.fsdecode(answer).strip()
+        done = subprocess.run(
+            ["git", *arguments], cwd=folder, input=os.fsencode(stdin), capture_output=True, check=False
+        )
+    except OSError as error:
+        raise ConfigurationError(f"Install git, which tells the upload what to leave out: {error}") from None
+    if check and done.returncode not in (0, 1):
+        raise ConfigurationError(f"git cannot tell what to leave out: {os.fsdecode(done.stderr).strip()}")
+    return os.fsdecode(done.stdout)
 
 
-def _read_lines(file: Path) -> list[str]:
-    if not (os.path.isfile(file) and os.access(file, os.R_OK)):
-        return []
-    lines = file.read_text("utf-8-sig", "surrogateescape").splitlines()
-    return [line for line in lines if line and not line.startswith("#")]
-
-
-def _for_fnmatch(part: str) -> str:
-    """Translate git's backslash escapes and ``[^a]``."""
-    return re.sub(r"\\(.)", lambda match: escape(match[1]), re.sub(r"(?<!\\)\[\^", "[!", part))
-
-
-def _match(parts: Sequence[str], names: Sequence[str]) -> bool:
-    """Return whether a pattern's parts match all of a path's names."""
-    if not fnmatchcase(names[-1], parts[-1]):  # decides nearly every case
-        return False
-    reached = {0}  # the numbers of names that the parts so far can match
-    for part in parts:
-        if part == _ANY_FOLDERS:
-            reached = set(range(min(reached, default=len(names) + 1), len(names) + 1))
-        else:
-            reached = {
-                count + 1 for count in reached if count < len(names) and fnmatchcase(names[count], part)
-            }
-    return len(names) in reached
+def _read_lines(file: Path) -> list[bytes]:
+    is_readable = os.path.isfile(file) and os.access(file, os.R_OK)
+    return file.read_bytes().removeprefix(b"\xef\xbb\xbf").splitlines() if is_readable else []

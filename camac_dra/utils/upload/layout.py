@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
 from camac_dra.utils.job_paths import job_folder
-from camac_dra.utils.upload.selection import standard_omission
+from camac_dra.utils.upload.selection import holds_home, standard_omission
 from camac_dra.utils.upload.user_code import UserCode
 
 OTHER_FOLDERS = "_camac_dra_folders"  # holds the code that is outside the current folder
@@ -19,7 +18,8 @@ class Layout:
 
     Attributes:
         targets: the place of each folder in it. The first is the working directory itself.
-        whole: the folders, at or below those, that are uploaded with all their files.
+        whole: the folders, at or below those, that are uploaded with all their files. None of them
+            is the home folder, or encloses it.
         is_jobs: whether a Ray job has uploaded the working directory already.
     """
 
@@ -39,10 +39,13 @@ class Layout:
         for root in sorted(code.import_roots, key=lambda root: len(root.parts)):
             if not any(_is_reachable(root, folder) for folder in targets):
                 targets[root] = PurePosixPath(OTHER_FOLDERS, str(len(targets)))
-            # Around a subfolder with code, the home folder and the file system's root are no project.
-            is_in_project = _is_reachable(root, here) and not _is_home(here) and here != here.parent
-            whole.add(here if is_in_project else root)
-        return cls(targets, {folder for folder in whole if folder != folder.parent})
+            if not holds_home(here) and _is_reachable(root, here):
+                whole.add(here)
+            elif not holds_home(root):
+                whole.add(root)
+            else:  # only the packages that are imported from it
+                whole |= {path for path in code.packages if path.parent == root and not holds_home(path)}
+        return cls(targets, whole)
 
     def targets_of(self, path: Path) -> list[PurePosixPath]:
         """Return the places of a path in the working directory; two if a folder encloses the current one."""
@@ -58,7 +61,3 @@ def _is_reachable(path: Path, folder: Path) -> bool:
     """Return whether ``path`` is in ``folder``, and not inside a virtual environment or the like there."""
     between = (path, *path.parents)[: len(path.parts) - len(folder.parts)]
     return path.is_relative_to(folder) and not any(map(standard_omission, between))
-
-
-def _is_home(folder: Path) -> bool:
-    return str(folder) == os.path.realpath(os.path.expanduser("~"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import pickle
 import socket
 import sys
 from dataclasses import dataclass
@@ -14,11 +15,11 @@ from typing import Any
 
 from camac_dra.utils.errors import ConfigurationError, format_some_names
 from camac_dra.utils.upload.manifest import (
+    FILE,
     MAX_COMPARED_BYTES,
     MAX_COMPARED_FILES,
     PACKAGE,
     Manifest,
-    Original,
     digests_of,
     source_digest,
 )
@@ -35,7 +36,7 @@ class Severity(Enum):
 
     ERROR = auto()  # other contents
     ERROR_ON_USE = auto()  # a missing or extra file, which this node may never read
-    WARNING = auto()  # an output, or a folder that has no file in common with the driver's
+    WARNING = auto()  # an output, or a folder that is too large to compare
 
 
 @dataclass(frozen=True)
@@ -56,11 +57,11 @@ class Upload:
     def __init__(self, package: Path, working_directory: Path) -> None:
         self._package = package
         self._working_directory = working_directory
-        self.manifest = Manifest.read(package)
-        folders = self.manifest.folders
-        self.is_in_place = bool(folders) and all(map(self._is_shared, folders))
-        self._differences: dict[str, Difference | None] = {}
-        self._source_digests: dict[str, str | None] = {}
+        self.manifest: Manifest = pickle.loads((package / FILE).read_bytes())  # it came with the code
+        folders, created_ns = self.manifest.folders, self.manifest.created_ns
+        self.is_in_place = bool(folders) and all(folder.is_shared(created_ns) for folder in folders)
+        self.difference = cache(self._compare)
+        self._source_digest = cache(source_digest)
 
     def enter(self) -> None:
         """Import from the user's folders in the driver's order. On a shared disk, work in the originals."""
@@ -86,42 +87,32 @@ class Upload:
         start = self.manifest.folders[0].path if self.is_in_place else self._working_directory
         return os.path.join(start, os.path.expanduser(self.local_path(text)))
 
-    def difference(self, text: str) -> Difference | None:
-        """Compare one of the manifest's paths with the driver's, once."""
-        if text not in self._differences:
-            self._differences[text] = None if self._is_original(text) else self._compare(text)
-        return self._differences[text]
-
     def module_difference(self, module: str) -> Difference | None:
         """Compare an installed top-level module with the driver's, once. Python reports a missing one."""
-        if module in self.manifest.installed and module not in self._source_digests:
-            self._source_digests[module] = source_digest(module)
-        if self._source_digests.get(module) in (None, self.manifest.installed.get(module)):
+        expected = self.manifest.installed
+        if module not in expected or self._source_digest(module) in (None, expected[module]):
             return None
         text = f"the installed {module} differs from the driver's. Install the same version on every node"
         return Difference(text, Severity.ERROR)
 
-    def _is_shared(self, original: Original) -> bool:
-        return original.is_shared(self.manifest.created_ns)
-
     def _is_original(self, text: str) -> bool:
         """Return whether ``text`` leads to the driver's own file here."""
-        is_absolute = os.path.isabs(os.path.expanduser(text))
-        return (is_absolute or self.is_in_place) and self._is_shared(self.manifest.paths[text].original)
+        is_reached = self.is_in_place or os.path.isabs(os.path.expanduser(text))
+        return is_reached and self.manifest.paths[text].original.is_shared(self.manifest.created_ns)
 
     def _absolute(self, path: str) -> str:
         base = self._package.parent if path.startswith(f"{PACKAGE}/") else self._working_directory
         return os.path.join(base, os.path.expanduser(path))
 
     def _compare(self, text: str) -> Difference | None:
+        """Compare one of the manifest's paths with the driver's."""
         named = self.manifest.paths[text]
-        if named.compared is None:
+        if named.compared is None or self._is_original(text):
             return None
         path = Path(named.original.path)
         digests = digests_of(Path(self._absolute(named.compared)))
         if (difference := _compare_digests(path, digests, named.digests)) and named.is_output:
-            reason = "counts as an output, since this run has changed it"
-            return Difference(f"{path} differs from the driver's, but {reason}", Severity.WARNING)
+            return Difference(f"{path} differs from the driver's, but counts as an output", Severity.WARNING)
         return difference
 
 
@@ -138,9 +129,7 @@ def _compare_digests(
         return Difference(f"{path} is missing or unreadable. {_COPY_AGAIN}", Severity.ERROR_ON_USE)
     if unmatched := format_some_names(sorted(digests.keys() ^ expected.keys())):
         text = f"{path} differs from the driver's folder: only one of the two has {unmatched}"
-        if digests.keys() & expected.keys():
-            return Difference(f"{text}. {_COPY_AGAIN}", Severity.ERROR_ON_USE)
-        return Difference(text, Severity.WARNING)
+        return Difference(f"{text}. {_COPY_AGAIN}", Severity.ERROR_ON_USE)
     return None
 
 

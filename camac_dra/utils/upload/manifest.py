@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-import json
 import os
 import time
 from contextlib import suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from importlib.util import find_spec
 from pathlib import Path
 
 PACKAGE = "_camac_dra_data"  # holds the manifest and data files; it is on each worker's import path
-FILE = "manifest.json"
+FILE = "manifest.pickle"
 MAX_COMPARED_FILES = 10_000  # of a folder
 MAX_COMPARED_BYTES = 2**30
 STARTED_NS = time.time_ns()  # of this process, or nearly: the package imports this module first
@@ -67,7 +66,7 @@ class NamedPath:
         local: the path for a worker: relative to its working directory, in `PACKAGE`, or the node's own.
         compared: where a worker finds ``original``, in the same terms, or None if it is uploaded.
         digests: the `digests_of` the original, if it is compared.
-        is_output: whether the driver's process has changed it, as a simulator does with its log.
+        is_output: whether it is an empty folder, ``runs``, or changed by the driver's process, as a log is.
     """
 
     original: Original
@@ -96,21 +95,6 @@ class Manifest:
     import_roots: dict[str, str]
     installed: dict[str, str | None]
     omitted: list[str]
-
-    def write(self, folder: Path) -> None:
-        """Save the manifest in ``folder``."""
-        (folder / FILE).write_text(json.dumps(asdict(self)), "ascii")
-
-    @classmethod
-    def read(cls, folder: Path) -> Manifest:
-        """Load the manifest in ``folder``."""
-        saved = json.loads((folder / FILE).read_text("ascii"))
-        paths = {
-            text: NamedPath(**named | {"original": Original(**named["original"])})
-            for text, named in saved["paths"].items()
-        }
-        folders = [Original(**original) for original in saved["folders"]]
-        return cls(**saved | {"paths": paths, "folders": folders})
 
 
 def file_digest(path: str | Path) -> str:

@@ -13,7 +13,7 @@ from pathlib import Path, PurePosixPath
 from camac_dra.utils.upload import manifest
 from camac_dra.utils.upload.layout import Layout
 from camac_dra.utils.upload.manifest import PACKAGE, NamedPath, Original, digests_of
-from camac_dra.utils.upload.selection import Omission, Selection
+from camac_dra.utils.upload.selection import RUNS, Omission, Selection
 
 _PLACEHOLDER = re.compile(r"\{[^{}]*\}|%\d*[ds]")  # in a template of file names
 
@@ -56,7 +56,7 @@ def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -
     incomplete = {
         folder
         for path, omission in selection.omitted.items()
-        if omission not in (Omission.UNNEEDED, Omission.PRIVATE)
+        if omission is not Omission.UNNEEDED and not (omission is Omission.PRIVATE and _is_aside(path))
         for folder in (path, *path.parents)
     } - layout.targets.keys()
     entries = {}
@@ -75,6 +75,11 @@ def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -
     return entries
 
 
+def _is_aside(private: Path) -> bool:
+    """Return whether its folder is complete without it. A subfolder such as ``door_key`` may be data."""
+    return private.name.startswith(".") or private.is_file()
+
+
 def _outside(text: str, path: Path) -> NamedPath:
     """Return the entry of a path at which each node needs its own copy."""
     if os.path.isabs(os.path.expanduser(text)):
@@ -90,7 +95,8 @@ def _compared(text: str, path: Path, local: str, compared: str) -> NamedPath:
         return NamedPath(Original.marked(path), local)
     digests = digests_of(path)
     edits_ns = [(path / name).stat().st_mtime_ns for name in digests or ()]
-    is_output = any(manifest.STARTED_NS < edit_ns <= time.time_ns() for edit_ns in edits_ns)
+    is_edited = any(manifest.STARTED_NS < edit_ns <= time.time_ns() for edit_ns in edits_ns)
+    is_output = is_edited or digests == {} or path == Path.cwd() / RUNS
     return NamedPath(Original.marked(path), local, compared, digests, is_output)
 
 

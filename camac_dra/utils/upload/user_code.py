@@ -27,11 +27,13 @@ class UserCode:
     Attributes:
         import_roots: the folders from which it is imported, in the order of the import path.
         paths: the files of its modules, as far as they are loaded or named.
+        packages: the top-level packages and modules that hold those files.
         installed: the top-level modules that every node needs itself, such as a simulator from a wheel.
     """
 
     import_roots: list[Path]
     paths: set[Path]
+    packages: set[Path]
     installed: set[str]
 
 
@@ -42,8 +44,8 @@ def find_user_code(names: Iterable[str]) -> UserCode:
     module, or beside the main script. Any other that pip has not installed is listed as installed.
     """
     modules = set(filter(None, map(top_level_module, names)))
-    found = [(module, root, path) for module in modules for root, path in _code_of(module)]
-    named = [(root, path) for _, root, path in found if _is_users(path)]
+    found = [(module, root, path) for module in modules for root, path in code_of(module)]
+    named = [(root, path) for _, root, path in found if is_users(path)]
     around = Path.cwd().parent if len(Path.cwd().parts) > 2 else Path.cwd()
     folders = [around, *(root for root, _ in named)]
     script_folder = Path(sys.path[0]).resolve()
@@ -59,6 +61,7 @@ def find_user_code(names: Iterable[str]) -> UserCode:
     return UserCode(
         sorted(roots, key=lambda root: (order.index(root) if root in order else len(order), root)),
         {path for _, path in named + loaded if path.is_file()},
+        {root / path.relative_to(root).parts[0] for root, path in named + loaded},
         installed,
     )
 
@@ -68,7 +71,7 @@ def is_loaded_user_code(name: str) -> bool:
     parent, _, attribute = name.rpartition(".")
     contents = getattr(sys.modules.get(parent), "__dict__", {})
     is_defined = getattr(contents.get(attribute), "__module__", None) == parent
-    return is_defined and "__file__" in contents and _is_users(Path(contents["__file__"]).resolve())
+    return is_defined and "__file__" in contents and is_users(Path(contents["__file__"]).resolve())
 
 
 def error_location(error: BaseException) -> str:
@@ -77,7 +80,7 @@ def error_location(error: BaseException) -> str:
     outside = [(file, line) for file, line in lines if not file.startswith(str(OWN_PACKAGE))]
     if not outside:
         return ""
-    own = [(file, line) for file, line in outside if _is_users(Path(file))]
+    own = [(file, line) for file, line in outside if is_users(Path(file))]
     file, line = (own or outside)[-1]
     return f" ({file}, line {line})"
 
@@ -88,7 +91,7 @@ def top_level_module(name: str) -> str | None:
     return None if match is None or os.path.exists(name) else match[1]
 
 
-def _code_of(module: str) -> Iterator[tuple[Path, Path]]:
+def code_of(module: str) -> Iterator[tuple[Path, Path]]:
     """Yield the import root and the path of a top-level module or package."""
     if module == _SCRIPT:  # its definitions are pickled, but may read the files beside it
         script = Path(getattr(sys.modules[_SCRIPT], "__file__", "notebook")).resolve()
@@ -121,11 +124,12 @@ def _loaded_code() -> Iterator[tuple[Path, Path]]:
             relative = path.relative_to(path.parents[depth])
             if relative.parts[0].partition(".")[0] == name.partition(".")[0]:
                 root = path.parents[depth].resolve()
-                if _is_users(root / relative):
+                if is_users(root / relative):
                     yield root, root / relative
 
 
-def _is_users(path: Path) -> bool:
+def is_users(path: Path) -> bool:
+    """Return whether a file is neither a library's nor this package's."""
     is_library = _is_installed(str(path)) or path.is_relative_to(_STANDARD_LIBRARY)
     return not (is_library or path.is_relative_to(OWN_PACKAGE))
 

@@ -114,20 +114,40 @@ def test_named_folder_that_is_not_uploaded_whole_is_compared(project, name):
         local_copy(path)
 
 
-@pytest.mark.parametrize(("limit", "warning"), [(10, "has '1.log', '2.log'"), (0, "exceeds")])
-def test_folder_with_other_names_or_too_many_files_gives_a_warning(project, monkeypatch, limit, warning):
-    monkeypatch.setattr(manifest, "MAX_COMPARED_FILES", limit)
+@pytest.mark.parametrize("own", [{"../outside/2.csv": ""}, {}])
+def test_folder_without_a_file_in_common_is_refused(project, own):
+    project.write({"../outside/1.csv": ""})
+    path = str(project.folder.with_name("outside"))
+    project.upload({"days": path})
+    project.become_worker(own_files=own)
+    with pytest.raises(ConfigurationError, match=r"only one of the two has '1\.csv'"):
+        local_copy(path)
+
+
+def test_empty_folder_and_the_folder_of_runs_count_as_outputs(project):
+    project.write({"runs/1.log": ""})
+    (logs := project.folder.with_name("outside")).mkdir()
+    project.upload({"logs": [str(logs), "runs"]})
+    project.become_worker(own_files={"../outside/2.log": ""})
+    assert [each.severity for each in differences()] == [Severity.WARNING] * 2
+    assert with_local_paths([str(logs), "runs"]) == [str(logs), "runs"]
+
+
+def test_folder_with_too_many_files_gives_a_warning(project, monkeypatch):
+    monkeypatch.setattr(manifest, "MAX_COMPARED_FILES", 0)
     project.write({"../outside/1.log": ""})
     path = str(project.folder.with_name("outside"))
     project.upload({"logs": path})
     project.become_worker(own_files={"../outside/2.log": ""})
     (difference,) = differences()
-    assert warning in difference.text
+    assert "exceeds" in difference.text
     assert local_copy(path) == path
 
 
 @pytest.mark.parametrize("text", ["days", "days/"])
-@pytest.mark.parametrize("left_out", [{".gitignore": "2.csv"}, {"days/env/pyvenv.cfg": ""}])
+@pytest.mark.parametrize(
+    "left_out", [{".gitignore": "2.csv"}, {"days/env/pyvenv.cfg": ""}, {"days/a_key/a": ""}]
+)
 def test_worker_never_reads_a_part_of_a_named_folder(project, text, left_out):
     project.write({"days/1.csv": "", "days/2.csv": "", **left_out})
     project.upload({"folder": text})

@@ -10,11 +10,13 @@ import types
 from pathlib import Path
 
 import pytest
-import yaml
-from ray._private.runtime_env import packaging as ray_packaging
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
+from camac_dra.utils.cluster import packing
 from camac_dra.utils.cluster.packing import packed
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.job_paths import JOB_CONFIG_VARIABLE
 from camac_dra.utils.upload import selection
 
@@ -144,17 +146,32 @@ def test_only_modules_leave_an_ignored_neighbour(project, monkeypatch):
     assert {name.rpartition("/")[2] for name in project.upload()} == {"depot.py", "common.py"}
 
 
-@pytest.mark.parametrize("has_git", [False, True])
-def test_users_default_excludes_apply_in_a_repository(project, monkeypatch, has_git):
+def test_users_default_excludes_apply_in_a_repository(project, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(project.folder.with_name("settings")))
     monkeypatch.setenv("GIT_CONFIG_GLOBAL", os.devnull)
     subprocess.run(["git", "init", "-q"], check=True)
     project.write(
         {"../settings/git/ignore": "*.csv", ".git/info/exclude": "!b.csv", "a.csv": "", "b.csv": ""}
     )
-    if not has_git:
-        monkeypatch.setenv("PATH", "")
     assert project.upload() == {"depot.py", "b.csv"}
+
+
+def test_git_is_needed_only_to_read_ignore_rules(project, monkeypatch):
+    monkeypatch.setenv("PATH", "")
+    project.write({".gitignore": "a.csv"})
+    assert project.upload(factory=None) == set()
+    with pytest.raises(ConfigurationError, match="Install git"):
+        project.upload()
+    project.write({".gitignore": ""})
+    assert project.upload() == {"depot.py"}
+
+
+def test_rayignore_overrides_git_in_subfolders_and_below_links(project):
+    project.write({".gitignore": "*.csv\nbig/", ".rayignore": "!big/", "maps/.rayignore": "!a.csv\n*.txt"})
+    project.write(dict.fromkeys(["big/a", "maps/a.csv", "maps/b.csv", "maps/c.txt", ":(odd) *.txt"], ""))
+    project.write({"../outside/a.csv": "", "../outside/b.txt": ""})
+    (project.folder / "data").symlink_to("../outside")
+    assert project.upload() == {"depot.py", "big/a", "maps/a.csv", "data/b.txt", ":(odd) *.txt"}
 
 
 def test_git_tells_where_the_excludes_are(project, monkeypatch):
@@ -182,18 +199,49 @@ def test_credential_travels_only_if_it_is_named(project, name):
 
 
 def test_credentials_in_other_spellings_and_behind_links_stay_behind(project):
-    names = ["aws_credentials", "rootkey.csv", "deploy_key", "token.pickle", "Secrets/db.txt", "../id_rsa"]
+    names = [
+        "aws_credentials",
+        "API_KEYS/a",
+        "rootkey.csv",
+        "deploy_key",
+        "token.pickle",
+        "Secrets/db.txt",
+        "../id_rsa",
+    ]
     project.write(dict.fromkeys([*names, "secretary.csv", "keys.csv"], "invented"))
     (project.folder / "login").symlink_to("../id_rsa")
     assert project.upload() == {"depot.py", "secretary.csv", "keys.csv"}
 
 
-def test_ray_job_excludes_the_same_credentials(root):
-    excludes = yaml.safe_load((root / "cluster" / "job.yaml").read_text())["excludes"]
-    assert set(excludes) >= {
-        *selection.CREDENTIAL_NAMES,
-        *map("**/{}/*".format, selection.CREDENTIAL_FOLDERS),
-    }
+def test_private_key_stays_behind_whatever_its_name(project):
+    encodings, formats = serialization.Encoding, serialization.PrivateFormat
+    keys = rsa.generate_private_key(65537, 2048), ec.generate_private_key(ec.SECP256R1())
+    forms = [(key, formats.TraditionalOpenSSL) for key in keys]
+    forms += [(key, formats.PKCS8) for key in (*keys, ed25519.Ed25519PrivateKey.generate())]
+    plain = serialization.NoEncryption()
+    contents = [
+        key.private_bytes(each, form, plain) for key, form in forms for each in (encodings.PEM, encodings.DER)
+    ]
+    contents += [
+        keys[1].private_bytes(encodings.PEM, formats.OpenSSH, plain),
+        b"PuTTY-User-Key-File-3: ssh-rsa",
+    ]
+    contents += [json.dumps({"login": contents[0].decode()}).encode(), b"users:\n- client-key-data: LS0t"]
+    for number, content in enumerate(contents):
+        (project.folder / f"{number}.txt").write_bytes(content)
+    public = keys[0].public_key().public_bytes(encodings.PEM, serialization.PublicFormat.PKCS1)
+    project.write({"public.txt": public.decode(), "zeros.csv": "0,0,1"})
+    assert project.upload() == {"depot.py", "public.txt", "zeros.csv"}
+    assert "0.txt" in project.upload({"login": "0.txt"})
+
+
+def test_credentials_inside_this_package_stay_behind(project, monkeypatch):
+    project.write(
+        {"../own/a/login": "-----BEGIN PRIVATE KEY-----", "../own/credentials.py": "", "../own/a.csv": ""}
+    )
+    monkeypatch.setattr(packing, "OWN_PACKAGE", project.folder.with_name("own"))
+    project.upload()
+    assert project.runtime_env["excludes"] == ["*.pyc", "/a/login"]
 
 
 def test_links_are_followed_but_not_in_circles(project):
@@ -212,29 +260,23 @@ def test_programs_stay_executable(project):
 
 
 @pytest.mark.usefixtures("small_limit")
-def test_largest_files_stay_behind_together_with_their_kind(project, caplog):
-    project.write({"fee.txt": "1", "video.mp4": 200 * KIB, "days/1.csv": "1", "days/2/3.csv": 99 * KIB})
-    project.write({"named.bin": 60 * KIB, "other.dat": 50 * KIB})
-    assert project.upload({"file": "named.bin"}) == {"depot.py", "fee.txt", "named.bin"}
-    assert "Not uploaded, since the limit is 100 KiB" in caplog.text
-    for text in ("video.mp4 (200 KiB)", "days/**/*.csv (103 KiB)", "other.dat (50 KiB)"):
-        assert text in caplog.text
+@pytest.mark.parametrize("files", [{"days/2/3.csv": 99 * KIB}, {f"days/{day}": "" for day in range(30)}])
+def test_folder_beyond_the_limit_is_refused_until_its_largest_part_is_ignored(project, files):
+    project.write({"a.txt": "1", **files})
+    with pytest.raises(ConfigurationError, match=r"exceeds 100 KiB\. The largest parts in .* are 'days', "):
+        project.upload()
+    project.write({".rayignore": "days"})
+    assert project.upload() == {"depot.py", "a.txt"}
 
 
 @pytest.mark.usefixtures("small_limit")
-def test_search_gives_up_on_a_folder_with_too_many_files(project, caplog):
-    project.write({f"images/{number}.{number}": "" for number in range(30)} | {"fee.txt": "1"})
-    assert project.upload() == {"depot.py", "fee.txt"}
-    assert "images (too many files)" in caplog.text
-
-
-@pytest.mark.usefixtures("small_limit")
-def test_data_files_are_uploaded_from_anywhere_while_they_fit(project, caplog):
-    project.write({"../outside/small.csv": 50 * KIB, "../outside/large.csv": 70 * KIB})
-    small, large = (str(project.folder.with_name("outside") / f"{name}.csv") for name in ("small", "large"))
-    project.upload(factory=None, files=[large, small])
+@pytest.mark.parametrize("folder", ["project", "outside"])
+def test_data_files_are_uploaded_from_anywhere_while_they_fit(project, folder):
+    project.write({f"../{folder}/small.csv": 50 * KIB, f"../{folder}/large.csv": 70 * KIB})
+    small, large = (str(project.folder.with_name(folder) / f"{name}.csv") for name in ("small", "large"))
+    project.upload(files=[large, small])
     assert [file.name for file in project.work.parent.rglob("*.csv")] == ["small.csv"]
-    assert f"{large} (70 KiB)" in caplog.text
+    assert f"because of the size limit: {large!r}" in project.summary
     assert f"compared with each node's own copy: {large!r}" in project.summary
 
 
@@ -261,6 +303,29 @@ def test_home_folder_gives_only_the_subfolder_with_the_code(project, monkeypatch
     assert project.upload(factory="yard.Yard") == {"yard/yard.py", "yard/fee.txt"}
 
 
+@pytest.mark.parametrize("home", [".", "me"])
+def test_home_folder_and_those_above_it_give_only_the_code_and_the_named_files(project, monkeypatch, home):
+    project.write(
+        dict.fromkeys(["taxes.pdf", "me/taxes.pdf", "fee.txt", "yard/__init__.py", "yard/map.csv"], "")
+    )
+    monkeypatch.setenv("HOME", str(project.folder / home))
+    sent = project.upload({"file": "fee.txt"}, factory="yard.Yard")
+    assert sent == {"fee.txt", "yard/__init__.py", "yard/map.csv"}
+    assert "taxes" not in project.summary
+    for text in ("~", str(project.folder), "./*.txt"):
+        with pytest.raises(ConfigurationError, match="the home folder is never uploaded whole"):
+            project.upload({"folder": text})
+
+
+def test_home_folder_is_not_uploaded_through_a_link_or_a_module_in_it(project, monkeypatch):
+    project.write({"../outside/taxes.pdf": "", "../outside/common.py": ""})
+    monkeypatch.setenv("HOME", str(home := project.folder.with_name("outside")))
+    (project.folder / "mine").symlink_to(home)
+    monkeypatch.syspath_prepend(home)
+    importlib.import_module("common")
+    assert {name.rpartition("/")[2] for name in project.upload()} == {"depot.py", "common.py"}
+
+
 def test_script_that_defines_the_simulator_brings_its_folder(project, monkeypatch):
     project.write({"script.py": "", "fee.txt": "1"})
     script = types.ModuleType("__main__")
@@ -278,14 +343,7 @@ def test_ray_job_keeps_its_working_directory_modules_and_import_path(project, mo
     monkeypatch.setenv(JOB_CONFIG_VARIABLE, json.dumps({"runtime_env": job}))
     project.upload(factory="yard.Yard")
     assert "working_dir" not in project.runtime_env
-    assert project.summary.startswith("Uploaded camac-dra, 1 file of the job (0 KiB: 'src/yard.py')")
+    assert project.summary.startswith("Uploaded camac-dra, the job's folder")
     assert project.runtime_env["py_modules"][0] == "gcs://b.zip"
     assert project.runtime_env["py_modules"][1].endswith("camac_dra")
     assert project.runtime_env["env_vars"] == {"PYTHONPATH": f"src{os.pathsep}/opt"}
-
-
-def test_ray_job_keeps_modules_that_are_named_like_credentials(root):
-    excludes = yaml.safe_load((root / "cluster" / "job.yaml").read_text())["excludes"]
-    is_excluded = ray_packaging._get_excludes(root, excludes)
-    assert not any(map(is_excluded, (root / "camac_dra").rglob("*.py")))
-    assert all(is_excluded(root / name) for name in ("aws_credentials", ".venv/token.py", "secrets/db.py"))
