@@ -11,6 +11,8 @@ FROM python:3.12-slim-bookworm
 
 # The same settings as in env.sh; KubeRay sets the token and its mode.
 ENV RAY_USAGE_STATS_ENABLED=0 \
+    RAY_USAGE_STATS_REPORT_URL=none \
+    RAY_enable_metrics_collection=0 \
     RAY_grpc_client_keepalive_time_ms=5000 \
     RAY_grpc_client_keepalive_timeout_ms=5000 \
     RAY_health_check_failure_threshold=20
@@ -44,6 +46,9 @@ COPY --chown=ray:users setup.py pyproject.toml README.md LICENSE ./
 COPY --chown=ray:users camac_dra camac_dra
 COPY --chown=ray:users rllib_configs rllib_configs
 RUN pip install --no-cache-dir --no-deps --no-build-isolation --editable .
+
+# Without this file, Ray's head queries the metadata addresses of three clouds.
+RUN echo '{}' > "$HOME/ray_bootstrap_config.yaml"
 
 # Fail the build unless both trainers import. With -P, they must come from the installation, not from this folder.
 RUN python -P -c "import camac_dra.run, camac_dra.training.experiment, camac_dra.rllib.runs"

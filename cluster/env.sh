@@ -2,7 +2,13 @@
 
 # Only holders of the token can run code on the cluster.
 export RAY_AUTH_MODE=token
+
+# Without the second line, the head reports that the statistics are off.
 export RAY_USAGE_STATS_ENABLED=0
+export RAY_USAGE_STATS_REPORT_URL=none
+
+# Ray serves a node's metrics to the whole network, without the token, and cannot bind them to loopback. Set 1 for Prometheus.
+export RAY_enable_metrics_collection=0
 
 # With Ray's defaults, a node that is cut off for 30 s is declared dead 25 s after it reconnects, because TCP is still backing off.
 # These settings drop a dead connection within 10 s, and give the node a minute to return.

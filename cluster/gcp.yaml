@@ -38,9 +38,14 @@ available_node_types:
         - {boot: true, autoDelete: true, type: PERSISTENT, initializeParams: {diskSizeGb: 60, sourceImage: *ubuntu}}
       scheduling: {provisioningModel: SPOT, instanceTerminationAction: DELETE}  # lost workers are replaced
 
-# The project and your Ray token are copied to every node; runs and the virtual environment are not.
-file_mounts: {"~/camac-dra": ".", "~/.ray/auth_token": "~/.ray/auth_token"}
-rsync_exclude: [".git", ".venv", "runs", "results", "__pycache__", "*.pyc"]
+# Every node gets your Ray token and the project, without what .rsync-exclude and .gitignore list.
+file_mounts:
+  ~/camac-dra/.rsync-exclude: .rsync-exclude  # in any folder but the project's, Ray stops here and copies nothing
+  ~/camac-dra: .
+  ~/.ray/auth_token: ~/.ray/auth_token
+rsync_filter: [.rsync-exclude, .gitignore]
+# These come first, and also apply to `ray rsync-down`. A pattern after "+ " is copied.
+rsync_exclude: ["+ /.rsync-exclude", "+ .rayignore", "+ /camac_dra/**/credentials.py", .git, .venv, .env, __pycache__]
 
 setup_commands:
   - chmod 600 ~/.ray/auth_token

@@ -28,6 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "tests" / "tools" / "nodes.sh"
 HEAD = "10.77.0.1:6379"
 SETTINGS = dict(re.findall(r"^export (\w+)=(\w+)$", (ROOT / "cluster" / "env.sh").read_text(), re.MULTILINE))
+METRICS = "RAY_enable_metrics_collection"
 BESIDE_OTHER_TESTS = {
     "RAY_worker_niceness": "0",  # at Ray's default of 15, workers would starve
     "RAY_event_stats": "0",
@@ -75,8 +76,8 @@ class Nodes:
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("RAY_", "AWS_"))
         }
-        # Commands get the cluster's settings except its token mode, which they must detect themselves.
-        shared = {name: value for name, value in SETTINGS.items() if name != "RAY_AUTH_MODE"}
+        # Commands get the cluster's settings, but must detect its token mode, and may record metrics.
+        shared = {name: value for name, value in SETTINGS.items() if name not in ("RAY_AUTH_MODE", METRICS)}
         shared |= {"OMP_NUM_THREADS": "1", **BESIDE_OTHER_TESTS}
         self._variables = inherited | shared | {k: str(v) for k, v in script_variables.items()}
         self._started: dict[int, tuple[str, Mapping[str, str]]] = {}  # how Ray was started on each
@@ -93,6 +94,7 @@ class Nodes:
         """Copy the project to a node."""
         for name in ("camac_dra", "rllib_configs", "cluster", "experiments"):
             shutil.copytree(ROOT / name, self.home(node) / PROJECT / name, dirs_exist_ok=True)
+        shutil.copy(ROOT / ".rsync-exclude", self.home(node) / PROJECT)
 
     def use_fork_server(self, node: int, folder: Path | None) -> None:
         """Make `start_ray` and `FORKED_PYTHON` on a node use the `tests.fork_server` in ``folder``."""

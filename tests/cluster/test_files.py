@@ -30,13 +30,6 @@ def test_ray_launcher_accepts_the_cluster_config(name):
         assert not any("http" in line for line in config[f"{kind}_setup_commands"])
 
 
-@pytest.mark.parametrize("name", ["local", "aws", "gcp"])
-def test_rsync_does_not_exclude_any_package_folder(name):
-    patterns = yaml.safe_load((FOLDER / f"{name}.yaml").read_text())["rsync_exclude"]
-    packages = [path.parent for path in (ROOT / "camac_dra").rglob("__init__.py")]
-    assert [folder for folder in packages if any(folder.match(pattern) for pattern in patterns)] == []
-
-
 def test_aws_config_is_valid_with_a_gpu_head_node():
     from ray.autoscaler._private.util import prepare_config, validate_config
 
@@ -98,7 +91,21 @@ def test_docker_context_is_only_what_the_image_copies():
     sources = [source for line in instructions("COPY") for source in line.split()[1:-1]]
     assert [source for source in sources if not (ROOT / source).exists()] == []
     patterns = re.findall(r"^[^#\n].*", (FOLDER / "Dockerfile.dockerignore").read_text(), re.MULTILINE)
-    assert patterns == ["*", *(f"!{source}" for source in sources), "**/__pycache__"]
+    context = ["*", *(f"!{source}" for source in sources), "**/__pycache__", "**/.*"]
+    assert patterns[: len(context)] == context
+
+
+def test_head_in_the_docker_image_queries_no_metadata_address(tmp_path, monkeypatch):
+    from ray._common.usage import usage_lib
+
+    queries = []
+    monkeypatch.setattr(usage_lib, "get_cloud_from_metadata_requests", lambda: queries.append(1) or "")
+    file = str(tmp_path / "ray_bootstrap_config.yaml")
+    usage_lib.get_cluster_config_to_report(file)
+    assert queries == [1]
+    assert shell(instructions("RUN")[-2], tmp_path, HOME=str(tmp_path)).returncode == 0
+    usage_lib.get_cluster_config_to_report(file)
+    assert queries == [1]
 
 
 def test_docker_image_runs_and_is_checked_as_the_user_that_the_manifests_name():

@@ -63,7 +63,9 @@ def launched(library_server, needs):
         path = f"export PYTHONPATH=${{PYTHONPATH:+$PYTHONPATH:}}/root/{PROJECT}:/{FORK_SERVER}"
         link = f"ln -sfn {sys.prefix} ~/{PROJECT}/.venv; echo '{path}' >> ~/.bashrc"
         config["setup_commands"] = [link if "make" in line else line for line in config["setup_commands"]]
+        config["auth"]["ssh_private_key"] = "~/.ssh/id_ed25519"
         file.write_text(yaml.safe_dump(config))
+        (machines.home() / PROJECT / "id_ed25519").write_text("invented")
         succeed(machines, 1, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519")
         for node in (2, 3):
             shutil.copytree(machines.home() / ".ssh", machines.home(node) / ".ssh")
@@ -75,6 +77,13 @@ def launched(library_server, needs):
         eventually(lambda: machines.run(3, "pgrep -x raylet")[0] == 0)  # cheaper to poll than `ray status`
         eventually(lambda: "/4.0 CPU" in machines.run(2, "ray status", RAY_AUTH_MODE="token")[1])
         yield machines
+
+
+def test_head_gets_its_ssh_key_and_no_node_gets_one_from_the_project(launched):
+    assert (launched.home(2) / "ray_bootstrap_key.pem").exists()
+    for node in (2, 3):
+        assert (launched.home(node) / PROJECT / "cluster").exists()
+        assert not (launched.home(node) / PROJECT / "id_ed25519").exists()
 
 
 def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(launched, local_rewards):
@@ -112,7 +121,8 @@ def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
         return name, output
 
     write_depot(folder, agents=2, bonus=0, fee=1)
-    (folder / ".env").write_text("PASSWORD=1")
+    for secret in (".env", "Server.PEM"):
+        (folder / secret).write_text("invented")
     follow(tunnel)
     name, _ = check(train, agents=2, bonus=0, fee=1)
     follow(evaluate_deploy_and_fetch.replace("NAME", name))
@@ -131,7 +141,8 @@ def test_manual_runs_a_users_simulator_with_its_latest_edits(launched):
     assert "trained" in follow(f"ray exec ../{PROJECT}/cluster/local.yaml '{printed} --episodes 1'")
     uploads = list((launched.home(3).parent / "tmp").glob("ray/session_2*/runtime_resources/working*/*/*"))
     assert {"depot.py", "data"} <= {path.name for path in uploads}
-    assert not {".env", "runs"} & {path.name for path in uploads}
+    copied = (launched.home(2) / "depot_copy").iterdir()
+    assert not {".env", "Server.PEM", "runs"} & {path.name for path in (*uploads, *copied)}
 
 
 def sampled_on_worker_node(launched):
