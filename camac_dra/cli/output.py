@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import socket
 import sys
 from collections.abc import Iterable, Sequence
@@ -9,6 +10,9 @@ from pathlib import Path
 from textwrap import fill
 
 from camac_dra.utils.command_line import module_command
+from camac_dra.utils.urls import redact
+
+_WEB_ADDRESS = re.compile(r"(?i)([\w.-]+[=:])*https?://")  # also --price=URL and kubernetes:URL
 
 
 def print_location(folder: Path, url: str | None = None) -> None:
@@ -45,5 +49,5 @@ def format_command(*arguments: object) -> str:
 
 
 def current_command() -> str:
-    """Return the shell command that started this process."""
-    return format_command(*sys.argv[1:])
+    """Return the shell command that started this process, without the keys that its URLs may hold."""
+    return format_command(*(redact(word) if _WEB_ADDRESS.match(word) else word for word in sys.argv[1:]))

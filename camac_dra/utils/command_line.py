@@ -26,6 +26,7 @@ from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
+from camac_dra.utils.urls import redact
 
 ASCII_FALLBACK = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
 _ASCII_EQUIVALENTS = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))
@@ -292,7 +293,8 @@ def _unknown_argument_error(option: str, args: Mapping[str, Any]) -> Configurati
     name = option.removeprefix("--")
     if name == option:
         return ConfigurationError(
-            f"command line: unexpected argument {option!r}. Settings are passed as --section.setting VALUE"
+            f"command line: unexpected argument {redact(option)!r}. "
+            "Settings are passed as --section.setting VALUE"
         )
     if name in settings():
         return ConfigurationError(f"{option}: is a section, not a setting. Use {option}.NAME VALUE")

@@ -124,8 +124,8 @@ def test_invalid_or_unreachable_url_raises() -> None:
     for url, message in [
         (closed, "/state: the request failed with ConnectionRefusedError"),
         ("http://a b", "the request failed with LocationParseError"),
-        ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
-        (closed.replace("//", "//me:secret@"), "^127.0.0.1: the URL must not include a user name"),
+        ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1/...'"),
+        (closed.replace("//", "//me:secret@"), f"^{closed}: the URL must not include a user name"),
     ]:
         with pytest.raises(PlantError, match=message):
             WebPlant(url, problem(cpu=1.0), 0.0)

@@ -16,6 +16,7 @@ from camac_dra.deployment.plants.kubernetes import KubernetesPlant, limits
 from camac_dra.deployment.plants.web import WebPlant
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.urls import redact
 
 PLANTS: Mapping[str, Callable[[str, EnvironmentConfig, float], MeasuredPlant]] = MappingProxyType(
     {
@@ -50,7 +51,7 @@ def clean(plant: str) -> list[str]:
     if not colon or kind not in ("cgroups", "kubernetes"):
         raise ConfigurationError(
             f"--plant: must be cgroups:FOLDER or kubernetes:CONTEXT (or, for the `clean` command, slurm: or "
-            f"kubernetes-jobs:CONTEXT), got {plant!r}"
+            f"kubernetes-jobs:CONTEXT), got {redact(plant)!r}"
         )
     try:
         return cgroups.clean(target) if kind == "cgroups" else limits.clean(target)

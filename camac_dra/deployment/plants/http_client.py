@@ -1,7 +1,8 @@
 """A JSON client for plants, built on urllib3.
 
 Every request has a total deadline, from the name lookup to the last byte, and every response a size limit.
-Redirects are never followed, so grants and tokens reach only the configured server.
+Redirects are never followed, so grants and tokens reach only the configured server. Credentials leave this
+machine only over HTTPS, and messages show no part of a URL that may hold a key.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from urllib3.exceptions import ClosedPoolError, HTTPError, InvalidHeader, MaxRet
 
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.threads import in_thread
+from camac_dra.utils.urls import keys_in, redact
 
 TIMEOUT = 10.0  # seconds per request, including retries
 MAX_RESPONSE_BYTES = 2**26  # per response
@@ -72,10 +74,17 @@ class HttpResponse:
 
 
 class HttpClient:
-    """A thread-safe client for one server, with keep-alive connections."""
+    """A thread-safe client for one server, with keep-alive connections. Its ``url`` is redacted."""
 
     def __init__(
-        self, url: str, tls: ssl.SSLContext | None = None, server_name: str = "", proxy: str = ""
+        self,
+        url: str,
+        tls: ssl.SSLContext | None = None,
+        server_name: str = "",
+        proxy: str = "",
+        *,
+        token_name: str = "PLANT_TOKEN",
+        show_paths: bool = True,
     ) -> None:
         """Create a client for paths below ``url``. Raise `PlantError` if it is not an HTTP or HTTPS URL.
 
@@ -83,17 +92,21 @@ class HttpClient:
             tls: the context for HTTPS. By default, the system's certificate authorities are trusted.
             server_name: the name expected in the certificate. Defaults to the host of ``url``.
             proxy: the URL of an HTTP proxy. Defaults to the result of `find_proxy`.
+            token_name: how errors refer to the credentials.
+            show_paths: whether errors may name a request's path.
         """
-        self.url = url.rstrip("/")
-        self._target = _parse_url(self.url, "the address")
-        if self._target.username is not None:
+        self.url = redact(url)
+        self._token_name = token_name
+        self._show_paths = show_paths
+        self._target = _parse_url(url.rstrip("/"), "the address")
+        if self._target.username is not None or self._target.query:
             raise PlantError(
-                f"{self._target.hostname}: the URL must not include a user name. To authenticate, set the "
+                f"{self.url}: the URL must not include a user name or a query. To authenticate, set the "
                 "environment variable PLANT_TOKEN to a bearer token"
             )
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
         self._server_name = server_name or self._target.hostname
-        proxy = proxy or find_proxy(self.url)
+        proxy = proxy or find_proxy(url)
         self._proxy = (
             _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
         )
@@ -128,17 +141,22 @@ class HttpClient:
 
         Args:
             on_line: called with each line of a 200 response as it arrives; the returned body is then empty.
-            headers: further headers, which may hold credentials.
+            headers: further headers. All but Accept count as credentials.
             on_status: called with the status of each response, before its body is read.
 
         Raises:
             PlantError: no complete response arrived within `TIMEOUT` seconds, or the response is larger
-                than `MAX_RESPONSE_BYTES`.
+                than `MAX_RESPONSE_BYTES`, or credentials would leave this machine unencrypted.
         """
         defaults = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
         headers = {**defaults, **(headers or {})}
         if token:
             headers["Authorization"] = f"Bearer {token}"
+        has_token = bool(headers.keys() - defaults.keys())
+        stays_local = self._proxy is None and _is_loopback(str(self._target.hostname))
+        if (has_token or keys_in(path)) and self._tls is None and not stays_local:
+            secret = self._token_name if has_token else "the key in the URL"
+            raise PlantError(f"{self.url}: {secret} would be sent in clear text. Use https://")
         values = "".join(headers.values())
         if not (values.isascii() and values.isprintable()):  # http.client would quote them in its error
             raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
@@ -217,7 +235,7 @@ class HttpClient:
             with contextlib.suppress(ClosedPoolError):  # another thread called `close`; nothing was sent
                 return self._get_pool().urlopen(
                     request.method,
-                    (self.url if forwarded else self._target.path) + request.path,
+                    (self._target.geturl() if forwarded else self._target.path) + request.path,
                     body=request.data,
                     headers={**request.headers, "Host": self._target.netloc},
                     retries=False,
@@ -251,7 +269,7 @@ class HttpClient:
         return pool
 
     def _display_url(self, path: str) -> str:
-        return self.url + path.partition("?")[0]
+        return self.url + path.partition("?")[0] if self._show_paths else self.url
 
 
 class _Attempt:
@@ -379,12 +397,12 @@ def find_proxy(url: str) -> str:
     target = urlsplit(url)
     proxies = getproxies()
     host = (target.hostname or "").rstrip(".")
-    if is_loopback(host) or host.endswith(".localhost") or proxy_bypass(target.netloc):
+    if _is_loopback(host) or host.endswith(".localhost") or proxy_bypass(target.netloc):
         return ""
     return "" if _is_within(host, *proxies.get("no", "").split(",")) else proxies.get(target.scheme, "")
 
 
-def is_loopback(host: str) -> bool:
+def _is_loopback(host: str) -> bool:
     """Return whether traffic to a host name or IP address stays on this machine."""
     return host == "localhost" or _is_within(host, "127.0.0.0/8", "::1", "::ffff:127.0.0.0/104")
 
@@ -402,7 +420,7 @@ def _parse_url(url: str, label: str) -> SplitResult:
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
             return parts
-    raise PlantError(f"{label} must look like http://HOST:PORT/PATH, got {url.rpartition('@')[2]!r}")
+    raise PlantError(f"{label} must look like http://HOST:PORT/PATH, got {redact(url).rpartition('@')[2]!r}")
 
 
 def _url_host(url: SplitResult) -> str:

@@ -20,6 +20,7 @@ from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import is_url
 from camac_dra.tables.prices.series import PriceSeries, PriceTable
 from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.urls import redact
 
 REFRESH = 300.0  # seconds between requests to a URL, whether or not they succeed
 MAX_LAG = HOUR  # for which a table's latest price, or an earlier answer, stands in for a newer one
@@ -51,7 +52,7 @@ class PriceLoader:
             self._source = PriceService(source) if is_url(source) else Path(source).absolute()
         except PlantError as error:
             raise ConfigurationError(f"--price: {error}") from None
-        self.name = str(self._source) if isinstance(self._source, Path) else self._source.name
+        self.name = redact(str(self._source)) if isinstance(self._source, Path) else self._source.name
         self.content: float | PriceTable | NoPrice
         self._read_table = read_table
         self._resources = list(resources)

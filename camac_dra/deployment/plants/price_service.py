@@ -8,11 +8,11 @@ from base64 import b64encode
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from http.client import responses
-from urllib.parse import urlsplit
 
-from camac_dra.deployment.plants.http_client import HttpClient, HttpResponse, is_loopback
+from camac_dra.deployment.plants.http_client import HttpClient, HttpResponse
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.base import SECONDS
+from camac_dra.utils.urls import keys_in
 
 _URL = re.compile(r"(?P<origin>\w+://[^/?#]*)/?(?P<path>[^#]*)")
 _TIME = re.compile(r"\{now(?:(?P<count>[+-]\d{1,4})(?P<unit>min|h|d))?\}")
@@ -32,9 +32,9 @@ class PriceService:
         parts = _URL.match(url)
         if parts is None or "@" in parts["origin"]:
             raise PlantError("the URL must look like https://HOST/PATH. Put any credentials in PRICE_TOKEN")
-        self._client = HttpClient(parts["origin"])
+        self._client = HttpClient(parts["origin"], token_name="PRICE_TOKEN", show_paths=False)
         self._path = f"/{parts['path']}"
-        self.name = self._client.url + self._path.partition("?")[0]  # a query may hold a key
+        self.name = self._client.url
         if re.search(r"(?i)\{\s*(now|from\}|to\})", _TIME.sub("", self._path)):
             raise PlantError(f"{self.name}: a time must be written like {{now}}, {{now-7d}} or {{now+48h}}")
         self._secret = os.environ.get("PRICE_TOKEN", "").strip()
@@ -53,13 +53,12 @@ class PriceService:
             token = self._log_in() if self._login else self._secret
             headers = {self._header: token} if self._header else {"Authorization": f"Bearer {token}"}
             body = self._get(_TIME.sub(format_time, self._path), headers if token else {}).body
-        # Error messages quote an unreadable answer, which may repeat the token.
-        return body.replace(token.encode(), b"PRICE_TOKEN") if len(token) >= _MIN_TOKEN_LENGTH else body
+        for secret in (token, *keys_in(self._path)):  # errors quote an unreadable answer, which may repeat it
+            if len(secret) >= _MIN_TOKEN_LENGTH:
+                body = body.replace(secret.encode(), b"...")
+        return body
 
     def _check_credentials(self) -> None:
-        server = urlsplit(self._client.url)
-        if self._secret and server.scheme != "https" and not is_loopback(server.hostname or ""):
-            raise PlantError(f"{self.name}: PRICE_TOKEN would be sent in clear text. Use https://")
         if self._header and not (self._secret and re.fullmatch(r"[\w-]+", self._header, re.ASCII)):
             raise PlantError("PRICE_TOKEN_HEADER must be a name such as auth-token, and needs PRICE_TOKEN")
         if self._login and not (self._login.startswith("/") and ":" in self._secret):

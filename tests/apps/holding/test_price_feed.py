@@ -247,7 +247,6 @@ def test_a_bad_answer_is_reported_without_the_token(monkeypatch, status, body, l
 @pytest.mark.parametrize(
     ("url", "variables", "message"),
     [
-        ("http://prices.invalid", {"PRICE_TOKEN": TOKEN}, "clear text"),
         (f"https://me:{TOKEN}@prices.invalid", {}, "PRICE_TOKEN"),
         ("ftp://prices.invalid", {}, "http://"),
         ("https://prices.invalid/{now-3y}", {}, "now-7d"),

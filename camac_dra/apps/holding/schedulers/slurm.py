@@ -21,6 +21,7 @@ from camac_dra.apps.holding.schedulers.squeue import collect_jobs, parse_rows, r
 from camac_dra.tables.io.gres import count_gpus
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.urls import redact
 
 logger = logging.getLogger(__name__)
 
@@ -42,7 +43,7 @@ class SlurmScheduler:
     def __init__(self, target: str, *, shadow: bool = False) -> None:
         if target:
             raise ConfigurationError(
-                f"--plant slurm: takes nothing after the colon, got {target!r}. "
+                f"--plant slurm: takes nothing after the colon, got {redact(target)!r}. "
                 "To choose another cluster, set SLURM_CONF."
             )
         self._shadow = shadow

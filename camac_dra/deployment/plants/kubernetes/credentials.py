@@ -24,6 +24,7 @@ import yaml
 
 from camac_dra.deployment.plants.http_client import HttpClient, plant_token
 from camac_dra.utils.errors import PlantError, did_you_mean
+from camac_dra.utils.urls import redact
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 KUBECTL_PROXY = "http://127.0.0.1:8001"
@@ -91,7 +92,9 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
         if wanted not in (by_name := entries[kind]):
             names = ", ".join(list(by_name)[:9])
             hint = did_you_mean(wanted, by_name)
-            raise PlantError(f"{kubeconfig}: the {kind} must be one of {names}, got {wanted!r}.{hint}")
+            raise PlantError(
+                f"{kubeconfig}: the {kind} must be one of {names}, got {redact(wanted)!r}.{hint}"
+            )
         return by_name[wanted]
 
     name = name or current
@@ -104,9 +107,8 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
             f"{kubeconfig}: {source} uses {unsupported[0]!r}, which is not supported. {_PROXY_HINT}"
         )
     tls = _create_tls_context(cluster, user)
-    client = HttpClient(
-        cluster["server"], tls, cluster.get("tls-server-name", ""), cluster.get("proxy-url", "")
-    )
+    server_name, proxy = cluster.get("tls-server-name", ""), cluster.get("proxy-url", "")
+    client = HttpClient(cluster["server"], tls, server_name, proxy, token_name=f"the token of {source}")
     if user.get("tokenFile"):
         return Login(name, source, client, partial(_read_token, user["folder"] / user["tokenFile"]))
     if user.get("exec") and not user.get("token"):
