@@ -6,18 +6,22 @@ Axes: R resources, T times, F future steps.
 from __future__ import annotations
 
 import logging
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import Enum
 
 import numpy as np
 
+from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.observations import observer_spec
 
 MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as a unit error or a glitch
-_OVERFLOW_PRICE = 1e15  # a larger price risks overflow when it is squared in single precision
+_MAX_SPIKE = 500.0  # multiples of the usual price; power markets cap their prices at about 300
+_PLACEHOLDER = 1e8  # a larger number is no price in any unit
+_TINY = 0.02  # a fraction of the usual price in training; only a wrong unit stays below it for a day
+_RECENT = 168  # valid readings that define the usual price
 _MAX_LATE_SHARE = 0.9  # price cap for agents with deadlines, as a fraction of the lowest lateness cost
 
 _log = logging.getLogger(__name__)
@@ -33,6 +37,7 @@ class Fault(Enum):
     UNREADABLE = "the price was unreadable"
     STALE = "the price was out of date"
     ABSURD = "the price was implausibly large"
+    TINY = "the price was implausibly small"
     CAPPED = "the price was capped, so that due work still ran"
     FUTURE = "a future price was invalid"
 
@@ -79,8 +84,8 @@ class LivePrice:
         incidents: the number of bad readings for each kind of fault.
     """
 
-    def __init__(self, problem: EnvironmentConfig) -> None:
-        """Create the tracker. The price counts as unknown until the first valid reading."""
+    def __init__(self, problem: EnvironmentConfig, training: TrainingClock, now: float) -> None:
+        """Start at the Unix time ``now``. The price counts as unknown until the first valid reading."""
         self.value = np.full(problem.num_resources, problem.mean_weight)
         self.known = False
         self.incidents: Counter[str] = Counter()
@@ -88,7 +93,13 @@ class LivePrice:
         self._mean = problem.mean_weight
         # If prices may have any unit and offset, the weights say nothing about them.
         self._on_weight_scale = traced and not observer_spec(problem.observation_type).scales_prices
-        self._limit = MAX_PRICE * self._mean if self._on_weight_scale else _OVERFLOW_PRICE
+        self._trained = training.price_level() if traced else 0.0
+        past = training.trace_before(now)
+        continues_trace = past is not None and np.isfinite(past.price).any()
+        self._needs_training_unit = self._on_weight_scale or continues_trace
+        self._recent = deque([self._trained] if continues_trace else [], _RECENT)  # absolute prices
+        self._day = training.steps_per_day or np.inf
+        self._tiny_steps = np.inf  # since the price was last above `_TINY`
         self._traced = traced
         # Only agents that observe slack need a price from the start; all others see 0 without a source.
         self.expected = traced and problem.observes_slack
@@ -108,6 +119,7 @@ class LivePrice:
         price = _NOT_REPORTED if reading is None else self._validate(reading)
         self.known = not isinstance(price, NoPrice)
         if not isinstance(price, NoPrice):
+            self._recent.append(np.abs(price).max())
             self.value = np.minimum(price, self._cap)
             if price.max() > self._cap:
                 self._record_fault(
@@ -133,6 +145,15 @@ class LivePrice:
             )
         return self.plausible(prices)
 
+    @property
+    def _limit(self) -> float:
+        """The largest plausible absolute price."""
+        if self._on_weight_scale:
+            return MAX_PRICE * self._mean
+        if not (self._trained and self._recent):  # the unit is unknown
+            return _PLACEHOLDER
+        return min(_MAX_SPIKE * max(self._trained, float(np.median(self._recent))), _PLACEHOLDER)
+
     def _record_fault(self, fault: Fault, message: str) -> None:
         if fault.value not in self.incidents:
             _log.warning("%s", message)
@@ -154,5 +175,13 @@ class LivePrice:
                 advice += f", where one unit of work has a value of {self._mean:g}"
             return NoPrice(
                 Fault.ABSURD, f"The price must be within ±{self._limit:g}, got {reading.tolist()}. {advice}"
+            )
+        is_tiny = np.abs(reading).max() < _TINY * self._trained
+        self._tiny_steps = self._tiny_steps + 1 if is_tiny else 0
+        if self._needs_training_unit and self._tiny_steps > self._day and reading.max() > 0.0:
+            return NoPrice(
+                Fault.TINY,
+                f"The price {reading.max():g} is far below those in training, which average "
+                f"{self._trained:g}. Use the same unit",
             )
         return reading

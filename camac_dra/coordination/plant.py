@@ -46,6 +46,7 @@ class Effect:
     episodes: list[dict[str, float]] = field(default_factory=list)  # metrics of any episode that ended
     used: np.ndarray | None = None  # (N, R) amounts used or held, if measured
     limits: np.ndarray | None = None  # (N, R) limits actually set, if they can differ from the grants
+    over_capacity: bool = False  # whether the agents were measured to hold more than a capacity
     # Only with deadlines: (N, R) each, in `Constraints.unit` so that resources add up. No work counts twice.
     on_time: np.ndarray | None = None  # work served by its deadline
     late: np.ndarray | None = None  # work whose deadline passed in this step, or that was dropped
@@ -511,7 +512,7 @@ class MeasuredPlant(Plant):
 
     def _reset_model(self) -> None:
         """Reset the simulation of the plant (``env``), so that it starts from the last measurement."""
-        self._live_price = LivePrice(self.env.config)
+        self._live_price = LivePrice(self.env.config, self.training_clock, self._wall_clock())
         self._publish_measurement(first=True)
         self.env.reset(0)
 

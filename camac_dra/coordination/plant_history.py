@@ -8,8 +8,10 @@ from __future__ import annotations
 import io
 import logging
 import math
+import secrets
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
@@ -51,15 +53,21 @@ class PlantHistory:
         self._steps = np.empty(0, fields)  # (T,) oldest first
 
     def load(self, path: Path) -> None:
-        """Add the steps saved in ``path``, if it exists. Agents and resources are matched by name."""
+        """Add the steps saved in ``path``, if it exists. Agents and resources are matched by name.
+
+        An unreadable file that `add` would overwrite is renamed.
+        """
         try:
             self._extend(self._read(path))
         except FileNotFoundError:
             pass
         except Exception as error:  # noqa: BLE001 - a damaged archive can raise anything
-            _log.warning(
-                "%s: is damaged or unreadable (%s). The agents start without it", path, type(error).__name__
-            )
+            problem = f"{path}: is damaged or unreadable ({type(error).__name__})"
+            if path.resolve() == self._path.resolve():
+                with suppress(OSError):  # then it cannot be replaced either
+                    kept = path.rename(path.with_stem(f"{path.stem}_damaged_{secrets.token_hex(4)}"))
+                    problem += f", and was renamed to {kept.name}"
+            _log.warning("%s. The agents start without it", problem)
 
     def add(self, time: float, price: np.ndarray, published: np.ndarray, arrivals: np.ndarray) -> None:
         """Add a step's price (R,), published price (R,) and arrivals (N, R), and save atomically."""

@@ -72,6 +72,11 @@ class TrainingClock:
         midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
         return (local - midnight).total_seconds() / SECONDS["d"]
 
+    def price_level(self) -> float:
+        """Return the mean absolute price of the dearest resource in the last days of training, or 0."""
+        past = self.trace and self.trace.recorded_before(np.array([len(self.trace.times)]))
+        return float(np.nanmean(np.abs(past.price), axis=(0, 1)).max()) if past else 0.0
+
     def trace_before(self, timestamp: float) -> Past | None:
         """Return the trace's data for the steps before a Unix time, or None if it has no earlier dates."""
         if self.trace is None or self.step_seconds is None:

@@ -42,6 +42,17 @@ def test_invalid_price_falls_back_to_the_last_valid_price_with_one_warning(
     assert advice in warning
 
 
+def test_a_tiny_price_is_in_the_wrong_unit_at_startup_or_after_a_day(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path, slack=True), price=[5e-4])
+    known = [plant.observe().price_known]
+    for price in [0.0, -1e-3, 0.5, *[5e-4] * 25]:
+        plant.price = [price]
+        plant.step()
+        known.append(plant.observe().price_known)
+    assert known == [False, *[True] * 27, False]
+    assert plant.incidents() == {Fault.TINY.value: 2}
+
+
 def test_price_defaults_to_the_mean_agent_weight_until_a_valid_price_is_read(tmp_path: Path) -> None:
     assert Service(traced(tmp_path), price=[210.0]).shown_price == (0.5, False)
     assert Service(traced(tmp_path, slack=True)).shown_price == (0.5, False)

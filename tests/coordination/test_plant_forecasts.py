@@ -40,13 +40,28 @@ def test_invalid_future_prices_are_counted_and_ignored(tmp_path: Path, bad: Any)
     assert plant.incidents() == {Fault.FUTURE.value: 1}
 
 
-def test_forecast_agents_get_any_price_that_does_not_overflow(tmp_path: Path) -> None:
-    plant = Service(traced(tmp_path).with_value("observation_type", "forecast"), price=[1.0])
-    for price, shown in [(-1e9, (-1e9, True)), (1e9, (1e9, True)), (1e30, (1e9, False)), (nan, (1e9, False))]:
-        plant.price = [price]
+@pytest.mark.parametrize("usual", [0.5, 500.0], ids=["the unit of training", "another unit"])
+def test_forecast_agents_get_spikes_but_no_placeholder_or_change_of_unit(
+    tmp_path: Path, usual: float
+) -> None:
+    problem = traced(tmp_path).with_value("observation_type", "forecast")
+    assert not Service(problem, price=[1e12]).observe().price_known
+    plant = Service(problem, price=[usual])
+    real = [1, 1, 300, -20, 0, 1e-3, 1]
+    for factor in [*real, 1000, -1000, 1e12, 1e30, nan]:
+        plant.price = [factor * usual]
         plant.step()
         draw = plant.env.state.draw
-        assert (draw.price.item(), draw.price_known) == shown
+        assert (draw.price.item(), draw.price_known) == (
+            (factor * usual, True) if factor in real else (usual, False)
+        )
+
+
+@pytest.mark.parametrize(("price", "known"), [(0.5, True), (500.0, False), (5e-4, False)])
+def test_prices_that_continue_the_trace_need_its_unit(tmp_path: Path, price: float, known: bool) -> None:
+    problem = traced(tmp_path, replay={"timezone": "UTC"}).with_value("observation_type", "forecast")
+    assert Service(problem, price=[price], now=FIRST_OF_MAY).observe().price_known == known
+    assert Service(problem, price=[price]).observe().price_known
 
 
 def test_a_recent_trace_is_the_past(tmp_path: Path) -> None:
@@ -95,12 +110,18 @@ def test_arrivals_are_not_reused_with_another_step_length(tmp_path: Path, saved:
 
 
 @pytest.mark.parametrize("size", [0, 3, 500])
-def test_a_damaged_history_gives_a_warning(tmp_path: Path, saved: Path, size: int, caplog) -> None:
-    saved.write_bytes(saved.read_bytes()[:size])
-    plant = Service(traced(tmp_path), now=NOON + 3 * HOUR)
-    plant.keep_history(saved)
-    assert plant.past is None
+def test_a_damaged_history_is_moved_aside(tmp_path: Path, saved: Path, size: int, caplog) -> None:
+    damaged = saved.read_bytes()[:size]
+    earlier = tmp_path / "earlier.npz"
+    for _ in range(2):
+        saved.write_bytes(damaged)
+        earlier.write_bytes(damaged)
+        plant = Service(traced(tmp_path), now=NOON + 3 * HOUR)
+        plant.keep_history(saved, [earlier])
+        assert plant.past is None
     assert "history.npz: is damaged" in caplog.text
+    kept = [earlier, *tmp_path.glob("*_damaged_*")]
+    assert [path.read_bytes() for path in kept] == [damaged] * 3
 
 
 def test_failed_saves_are_counted(tmp_path: Path) -> None:
