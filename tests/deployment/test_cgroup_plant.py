@@ -8,6 +8,7 @@ import shutil
 import signal
 import subprocess
 import sys
+from contextlib import closing
 from pathlib import Path
 
 import numpy as np
@@ -214,33 +215,57 @@ def test_limits_are_restored_even_after_the_guard_is_killed(
 
 
 @pytest.mark.slow
-def test_newer_deployment_takes_over_the_cgroups_of_an_older_deployment(groups: Path) -> None:
+def test_a_second_deployment_is_refused_until_the_first_has_stopped(groups: Path) -> None:
     first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
     first.actuate(np.full((2, 1), 0.5))
-    second.actuate(np.ones((2, 1)))
-    with pytest.raises(PlantError, match="search: another `deploy` command now manages"):
-        first.actuate(np.full((2, 1), 0.5))
+    with pytest.raises(PlantError, match="search: another `deploy` sets this control group's limits"):
+        second.actuate(np.ones((2, 1)))
+    first.actuate(np.full((2, 1), 0.25))
+    assert limits(groups) == ["25000 100000"] * 2
     first.close()
+    second.actuate(np.ones((2, 1)))
     assert limits(groups) == ["100000 100000"] * 2
     second.close()
     assert limits(groups) == ["max 100000"] * 2
 
 
-@pytest.mark.slow
-def test_close_restores_the_limits_even_if_extended_attributes_are_unsupported(
-    groups: Path, monkeypatch, caplog
-) -> None:
+@pytest.fixture
+def home_without_xattrs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """Refuse extended attributes, and return a home folder that does not exist yet."""
+
     def refuse(*_: object) -> None:
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
 
     monkeypatch.setattr(os, "setxattr", refuse)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    return tmp_path / "home"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("then", ["close", "clean"])
+def test_limits_are_restored_without_extended_attributes(
+    groups: Path, home_without_xattrs, then: str
+) -> None:
+    write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     before = set(children_of(os.getpid()))
-    plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
-    plant.actuate(np.ones((2, 1)))
-    plant.close()
-    assert "`clean` cannot restore them" in caplog.text
-    assert limits(groups) == ["max 100000"] * 2
+    with closing(CgroupPlant(str(groups), problem(cpu=2.0), 0.01)) as plant:
+        plant.actuate(np.full((2, 1), 0.25))
+        if then == "clean":
+            assert run.main(["clean", "--plant", f"cgroups:{groups}"]) == 0
+        else:
+            plant.close()
+        assert limits(groups) == ["max 100000", EXISTING_LIMIT]
+    assert list(home_without_xattrs.rglob("*.json")) == []
     assert set(children_of(os.getpid())) <= before, "the guard has ended"
+
+
+@pytest.mark.slow
+def test_no_limit_is_set_if_the_original_ones_cannot_be_saved(groups: Path, home_without_xattrs) -> None:
+    home_without_xattrs.touch()
+    with closing(CgroupPlant(str(groups), problem(cpu=2.0), 0.01)) as plant:
+        with pytest.raises(PlantError, match="its original limits cannot be saved"):
+            plant.actuate(np.ones((2, 1)))
+        assert limits(groups) == ["max 100000"] * 2
 
 
 def test_no_limit_is_set_if_any_limit_file_is_read_only(groups: Path, monkeypatch) -> None:

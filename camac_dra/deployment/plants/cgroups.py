@@ -9,6 +9,7 @@ in GiB and limited through ``memory.high``, which throttles a group instead of k
 
 Before a group's limits are changed, their original values are saved in an extended file attribute (xattr) of
 the group's folder. The attribute needs no disk space. Like the limits, it lasts until the group is removed.
+Where the attribute cannot be set, a file in the user's home folder takes its place.
 
 Axes: N agents, R resources.
 """
@@ -32,7 +33,8 @@ from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.guard import Guard
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.errors import ConfigurationError, OutputError, PlantError
+from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 PERIOD = 100_000  # microseconds: the accounting period of cpu.max
@@ -42,6 +44,7 @@ MIN_LIMITS = {"cpu": 0.01, "memory": 2.0**-5}  # the kernel's minimum; 32 MiB, s
 HEADROOM = 0.1  # extra memory demand for growth and cache, as a fraction of the working set
 DEFAULT_STALL = 0.25  # assumed fraction of time stalled on memory, if the kernel does not report pressure
 XATTR = "user.camac-dra"  # the extended attribute: {"run": ..., "before": {file: text}}
+BACKUPS = "~/.local/state/camac-dra"
 
 
 class _Counters(NamedTuple):
@@ -80,6 +83,7 @@ class CgroupPlant(MeasuredPlant):
         self._guard: Guard | None = None
         self._lock = threading.Lock()  # `close` may be called from another thread
         self._closed = False
+        self._group_locks = contextlib.ExitStack()
         self._read_original_limits()
         self._measured_at = time.monotonic()
         self._counters = np.array([self._read_counters(group) for group in self._groups])
@@ -116,13 +120,23 @@ class CgroupPlant(MeasuredPlant):
         return np.zeros_like(served)
 
     def check_writable(self) -> None:
-        """Raise `PlantError` if the current user lacks permission to change a control group's limits."""
+        """Lock the groups until `close`. Raise `PlantError` if one is read-only, or another run has it."""
+        import fcntl  # not on Windows
+
         for path in (group / file for group in self._groups for file in self._files):
             if path.exists() and not os.access(path, os.W_OK):
                 raise PlantError(
                     f"{path}: is not writable. Run as root, or give this user write access to the control "
                     "groups (cgroup delegation)"
                 )
+        self._group_locks.close()
+        for group in filter(Path.exists, self._groups):
+            descriptor = os.open(group, os.O_RDONLY)
+            self._group_locks.callback(os.close, descriptor)
+            try:
+                fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)  # the kernel releases it after a crash
+            except BlockingIOError:
+                raise _taken_error(group) from None
 
     def actuate(self, grants: np.ndarray) -> None:
         """Enforce the grants by setting the control groups' limits.
@@ -147,8 +161,9 @@ class CgroupPlant(MeasuredPlant):
             self._closed = True
             guard, self._guard = self._guard, None
         super().close()
-        if guard is not None:
-            guard.finish()
+        with self._group_locks:
+            if guard is not None:
+                guard.finish()
 
     def _read_original_limits(self) -> None:
         """Read the limits that each control group had before any `deploy` run changed them.
@@ -186,10 +201,7 @@ class CgroupPlant(MeasuredPlant):
         for group in filter(Path.exists, self._groups):
             run = _read_saved_limits(group)[0]
             if run and run != self._run and not first:
-                raise PlantError(
-                    f"{group}: another `deploy` command now manages this control group. Only one deployment "
-                    "at a time may set the group's limits"
-                )
+                raise _taken_error(group)
             if run != self._run:
                 _save_limits(group, self._run, self._original[str(group)])
 
@@ -257,6 +269,8 @@ def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
             continue
         with contextlib.suppress(OSError):
             os.removexattr(group, XATTR)  # type: ignore[attr-defined]  # Linux only
+        with contextlib.suppress(OSError):
+            _backup_file(group).unlink()
     if errors:
         raise errors[0]
 
@@ -274,6 +288,10 @@ def clean(folder: str) -> list[str]:
     }
     restore(before)
     return sorted(before)
+
+
+def _taken_error(group: Path) -> PlantError:
+    return PlantError(f"{group}: another `deploy` sets this control group's limits. Stop it, or add --shadow")
 
 
 def _check_linux() -> None:
@@ -306,24 +324,30 @@ def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
     Returns the ID of that deployment, and the limits. The limits are keyed by the name of their control file,
     such as ``cpu.max``. Both values are empty if the group has no backup.
     """
-    try:
-        saved = json.loads(os.getxattr(group, XATTR))  # type: ignore[attr-defined]  # Linux only
-        return saved["run"], {
-            file: str(text) for file, text in saved["before"].items() if file in FILES.values()
-        }
-    except (OSError, ValueError, LookupError, TypeError, AttributeError):
-        return "", {}
+    for read in (lambda: _backup_file(group).read_bytes(), lambda: os.getxattr(group, XATTR)):  # type: ignore[attr-defined]
+        with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
+            saved = json.loads(read())
+            return saved["run"], {
+                file: str(text) for file, text in saved["before"].items() if file in FILES.values()
+            }
+    return "", {}
 
 
 def _save_limits(group: Path, run: str, before: Mapping[str, str]) -> None:
     saved = json.dumps({"run": run, "before": before}).encode()
     try:
         os.setxattr(group, XATTR, saved)  # type: ignore[attr-defined]  # Linux only
-    except OSError as error:  # before Linux 5.7, or the folder belongs to another user
-        warn_once(
-            f"{group}: cannot save the original limits in an extended attribute ({error.strerror}). "
-            "`deploy` will still restore the limits when it exits, but `clean` cannot restore them"
-        )
+    except OSError:  # before Linux 5.7, or the folder belongs to another user
+        try:
+            atomic_write_bytes(_backup_file(group), saved)
+        except (OSError, OutputError) as error:
+            raise PlantError(f"{group}: its original limits cannot be saved: {error}") from None
+
+
+def _backup_file(group: Path) -> Path:
+    """Return the file for a group's original limits. Its name changes if the group is created again."""
+    boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    return Path(os.path.expanduser(BACKUPS), f"cgroup_{boot}_{group.stat().st_ino}.json")
 
 
 def _working_set(group: Path) -> float:
