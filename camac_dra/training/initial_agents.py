@@ -26,29 +26,24 @@ from camac_dra.training.persistence.run_directory import find_run_directory, rea
 from camac_dra.training.starting_weights import has_starting_weights
 from camac_dra.utils.config.validation import plain, warn_once
 from camac_dra.utils.errors import CheckpointError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config, ModelConfig
 from camac_dra.utils.schema.base import shown
 
 Weights = dict[str, torch.Tensor]
 
 _SETTING = "training.initial_checkpoint"
 _DIGEST = "initial_weights"  # in a run's provenance
+# Every setting of the model counts, unless it only steers learning or the weights' shapes decide about it.
+_MAY_DIFFER = ("double", "state_size", "action_size", "convolution", "by_resource")
 _NETWORK_SETTINGS = (
     "environment.observation_type",
     "training.algorithm",
     "training.normalize_observations",
-    "model.type",
-    "model.hidden_sizes",
-    "model.activation",
-    "model.body",
-    "model.bidding",
-    "model.recurrent_size",
-    "model.dueling",
-    "model.options",
-    "model.num_heads",
-    "model.attention_width",
-    "model.aggregation",
-    "model.message_size",
+    *(
+        f"model.{name}"
+        for name in ModelConfig.model_fields
+        if name not in _MAY_DIFFER and f"model.{name}" not in CHANGEABLE_ON_RESUME
+    ),
 )
 
 

@@ -9,13 +9,16 @@ import pytest
 import torch
 
 from camac_dra.environment import Environment
+from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import PolicyNetwork, load_policy
-from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint, write_checkpoint
+from camac_dra.models.checkpoints import Checkpoint, find_checkpoint, read_checkpoint, write_checkpoint
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training import Trainer
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.training.initial_agents import load_initial_agents
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.reporting.progress import Display
@@ -240,6 +243,15 @@ def test_agents_that_do_not_fit_are_refused_with_both_shapes(options, settings, 
     with pytest.raises(CheckpointError, match=f"^training.initial_checkpoint: .*{message}"):
         Experiment.start(starting_from(source, stores(options, **settings)))
     assert not Path("runs").exists()
+
+
+def test_a_setting_that_changes_the_outputs_but_no_shape_is_refused():
+    config = build_config("talking_shop", {"training.initial_checkpoint": "source"})
+    trained = config.with_value("model.max_mean_notes", 28)
+    team = PolicyMapping.of(VectorEnvironment(build_config("test").environment))
+    write_checkpoint("source", Checkpoint({}, {}, {}, as_yaml(trained), {}, team, 1, 1))
+    with pytest.raises(CheckpointError, match=r"trained with model\.max_mean_notes 28 \(here 12\)\. Use"):
+        load_initial_agents(config, team)
 
 
 def test_a_network_whose_ids_cannot_be_changed_names_the_remedy():
