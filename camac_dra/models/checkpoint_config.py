@@ -9,7 +9,7 @@ from typing import Any
 from camac_dra.models.checkpoints import find_checkpoint, read_config_text, read_manifest
 from camac_dra.models.policy_loading import changed_overrides, saved_config
 from camac_dra.utils.config.config_loader import ConfigLoader, Source, apply_overrides, build_config
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
@@ -30,11 +30,18 @@ def checkpoint_and_config(
     observations. An override of the environment's options also replaces the test's own value for that option.
 
     Raises:
-        CheckpointError: there is no checkpoint, or it names code that is not trusted.
+        CheckpointError: there is no checkpoint, it names code that is not trusted, or it belongs to a
+            customised environment and there is no ``source``.
         ConfigurationError: a setting is invalid, or affects only training.
     """
     folder = find_checkpoint(path, prefer_best=True)
-    text = read_config_text(read_manifest(folder))
+    manifest = read_manifest(folder)
+    if manifest.custom_environment is not None and source is None:
+        raise CheckpointError(
+            f"{folder}: was trained on {manifest.custom_environment}, which a configuration cannot rebuild. "
+            "Use Trainer.evaluate, or choose another problem with --config"
+        )
+    text = read_config_text(manifest)
     name = f"{folder}/config.yaml"
     _check_no_training_settings(changed_overrides(text, name, overrides))
 

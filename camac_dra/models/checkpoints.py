@@ -90,6 +90,11 @@ class Checkpoint:
     score: float | None = None
     lost: str | None = None  # describes the state that was reset when migrating from an earlier version
     action_mode: str = MOST_LIKELY
+    custom_environment: str | None = None  # describes code that the configuration cannot rebuild
+
+    def without_replay(self) -> Checkpoint:
+        """Return a run's checkpoint without its replay buffers."""
+        return replace(self, state=self.state | {"algorithm": self.state["algorithm"] | {"memory": None}})
 
 
 @dataclass(frozen=True)
@@ -105,6 +110,7 @@ class Manifest:
     version: int = VERSION
     action_mode: str = MOST_LIKELY
     records_pausing: bool = True  # whether it has ``team.pauses_absent_agents``; else see `read_checkpoint`
+    custom_environment: str | None = None
 
 
 def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = False) -> None:
@@ -136,6 +142,7 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
         "env_steps": checkpoint.env_steps,
         "score": checkpoint.score,
         "action_mode": checkpoint.action_mode,
+        "custom_environment": checkpoint.custom_environment,
         "team": checkpoint.team.to_description(),
         "files": {name: hashlib.sha256(data).hexdigest() for name, data in contents.items()},
     }
@@ -191,6 +198,7 @@ def read_manifest(path: StrPath) -> Manifest:
                 "action_mode", record.get("action_mode", MOST_LIKELY), ACTION_MODES, ConfigurationError
             ),
             records_pausing="pauses_absent_agents" in record["team"],
+            custom_environment=record.get("custom_environment"),
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
         raise CheckpointError(
@@ -263,6 +271,7 @@ def read_checkpoint(
         env_steps=manifest.env_steps,
         score=manifest.score,
         action_mode=manifest.action_mode,
+        custom_environment=manifest.custom_environment,
     )
     if manifest.version == legacy.VERSION:
         settings = parse_saved_settings(checkpoint.config, str(path))

@@ -68,6 +68,11 @@ class ExperienceBuffer:
             self._added = len(latest)
         vars(self)["max_size"] = max_size
 
+    @property
+    def nbytes(self) -> int:
+        """The size of the stored transitions, in bytes."""
+        return sum(column[: len(self)].nbytes for column in self._columns.values())
+
     def clear(self) -> None:
         """Remove all transitions, so that the buffer can be refilled with transitions of any one shape."""
         self._columns: dict[str, np.ndarray] = {}

@@ -40,27 +40,30 @@ from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
-from camac_dra.training.global_generators import seed_global_generators
+from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
 from camac_dra.training.improvement import is_still_improving
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
+from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, changed_inputs_error
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
     CONFIG,
     LOCK,
     REPORT,
+    SESSION_SETTINGS,
     RunDirectory,
     find_run_directory,
     has_only_startup_files,
     recorded_data,
 )
 from camac_dra.training.resume_command import with_setting
+from camac_dra.training.revalidation import validate_again
 from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.training.worker_check import check_workers
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.code_settings import trust_arguments
-from camac_dra.utils.data_files import data_digests, option_digests
+from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
@@ -68,6 +71,7 @@ from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.page import PageSection
 from camac_dra.utils.reporting.progress import Display, EventWriter, render_as_text
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
+from camac_dra.utils.schema.algorithms import spec_for
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
 _EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
@@ -77,6 +81,9 @@ _LIMITS = {
     Status.OUT_OF_TIME: "training.time_limit",
     Status.STOPPED_EARLY: "training.early_stopping_patience",
 }
+_NEW_RUN = "start a new run under another --training.name"
+# The settings that leave the result of a finished run valid.
+_NEUTRAL_SETTINGS = {*_LIMITS.values(), *(f"training.{name}" for name in SESSION_SETTINGS)}
 
 logger = logging.getLogger(__name__)
 
@@ -121,6 +128,9 @@ class Experiment:
         self.run = run
         self.was_finished = False
         training = config.training
+        run.checkpoints.keeps_replay = (
+            training.checkpoint_replay or not spec_for(config.model.type).replay_buffer
+        )
         started = time.monotonic()
         with ExitStack() as stack:
             stack.enter_context(spare_processes())
@@ -179,6 +189,7 @@ class Experiment:
             OutputError: the folder cannot be written, or the disk is full.
         """
         options = options or SessionOptions()
+        outputs = OutputWatch(config)
         config = fit_run_to_data(config)
         probes_later = is_spread(config.training.num_workers)  # with the workers' help
         with spare_processes():
@@ -198,12 +209,18 @@ class Experiment:
             undo.callback(experiment._session.close)
             if probes_later:
                 experiment.loop.task.check_episodes()
+            experiment._record_outputs(outputs)
             undo.pop_all()
         return experiment
 
     @classmethod
     def resume(
-        cls, path: StrPath, overrides: Mapping[str, Any] | None = None, options: SessionOptions | None = None
+        cls,
+        path: StrPath,
+        overrides: Mapping[str, Any] | None = None,
+        options: SessionOptions | None = None,
+        *,
+        same_command: bool = False,
     ) -> Experiment:
         """Resume training from ``path``, which is a checkpoint or a run directory.
 
@@ -214,10 +231,14 @@ class Experiment:
         ``overrides`` maps dotted setting paths to new values. Only the settings in ``CHANGEABLE_ON_RESUME``
         may be changed. A finished run is left unchanged, with a warning, unless they extend its training.
 
+        If the user's code, the reward or a file in the options has changed, the stored checkpoints are
+        validated again. Such a change is refused for a finished run, and with ``same_command``, which asks
+        for the result of a training command, for any run that has not failed.
+
         Raises:
             CheckpointError: the checkpoint is missing or damaged, it refers to untrusted code, or another
                 process is using the run.
-            ConfigurationError: a setting is invalid or cannot be changed, or a data file has changed.
+            ConfigurationError: a setting is invalid or cannot be changed, or an input has changed.
             OutputError: the folder cannot be written.
         """
         options = options or SessionOptions()
@@ -236,23 +257,45 @@ class Experiment:
                 undo.callback(run.close)
             source = find_checkpoint(path, prefer_best=False)
             checkpoint = read_checkpoint(source)
-            config, team = _resumed_config(source, checkpoint, overrides, options)
+            config = _resumed_config(source, checkpoint, overrides, options.trust)
+            outputs = OutputWatch(config)
+            team = _resumed_team(source, checkpoint, config, options)
             if run is None:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
             run.checkpoints.keep = config.training.keep_checkpoints
+            changes = changed_overrides(checkpoint.config, CONFIG, overrides)
+            changed = changed_inputs(run.path, checkpoint, config) - outputs.written()
+            changed |= changes.keys() & {"environment.reward_fn"}
+            if changed and same_command and run.read_metrics().get("status") != Status.FAILED.value:
+                raise changed_inputs_error(run.path, changed, _NEW_RUN)
             experiment = cls(config, run, options, team)
             undo.callback(experiment.close)
             with reporting_corruption(source):
-                experiment.loop.restore(checkpoint)
-            experiment._check_finished(checkpoint, changed_overrides(checkpoint.config, CONFIG, overrides))
+                experiment.loop.restore(checkpoint.without_replay() if changed else checkpoint)
+            outdating = changed | (changes.keys() - _NEUTRAL_SETTINGS) if same_command else changed
+            experiment._check_finished(checkpoint, changes, outdating)
             if not experiment.was_finished:
-                experiment._begin_session(source, checkpoint, options.display)
+                experiment._begin_session(source, checkpoint, changed, options.display)
+                experiment._record_outputs(outputs)
             undo.pop_all()
         return experiment
 
-    def _check_finished(self, checkpoint: Checkpoint, changes: Mapping[str, Any]) -> None:
-        """Warn if nothing is left to train after ``checkpoint``, and set ``was_finished``."""
+    def _record_outputs(self, outputs: OutputWatch) -> None:
+        """Record the outputs at once, since the process may be killed, and again at the end of `close`."""
+        outputs.record(self.run)
+        session = ExitStack()
+        session.callback(outputs.record, self.run)
+        session.enter_context(self._session)
+        self._session = session
+
+    def _check_finished(
+        self, checkpoint: Checkpoint, changes: Mapping[str, Any], outdating: set[str]
+    ) -> None:
+        """Warn if nothing is left to train after ``checkpoint``, and set ``was_finished``.
+
+        ``changes`` are the changed settings. ``outdating`` names the changes that void a finished result.
+        """
         later = self.run.checkpoints.later_than(checkpoint.iteration)
         recorded = None if later else self.run.read_metrics().get("status")
         seconds = self.loop.history.seconds
@@ -262,6 +305,8 @@ class Experiment:
         status = Status.COMPLETE if complete else self.loop.stop_reason(seconds)
         if status is None:
             return
+        if outdating and recorded in [final.value for final in _LIMITS]:
+            raise changed_inputs_error(self.run.path, outdating, _NEW_RUN)
         logger.warning(
             "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s",
             self.run.path,
@@ -275,12 +320,18 @@ class Experiment:
             if unused := [f"--{name}" for name in changes if name in CHANGEABLE_ON_RESUME]:
                 logger.warning("%s: not saved, because a finished run keeps its settings", ", ".join(unused))
 
-    def _begin_session(self, source: Path, checkpoint: Checkpoint, display: Display) -> None:
+    def _begin_session(
+        self, source: Path, checkpoint: Checkpoint, changed: set[str], display: Display
+    ) -> None:
         """Record in the run directory that training continues from the checkpoint in ``source``."""
         if (lost := checkpoint.lost or self.algorithm.lost_on_resume()) is not None:
             display.say(lost)
         if moved := self.run.checkpoints.set_aside_after(checkpoint.iteration):
             display.say(f"Moved {len(moved)} later checkpoint{'s' * (len(moved) > 1)} to {moved[0].parent}")
+        if changed:
+            display.say(f"{min(changed)} has changed, so the stored checkpoints are validated again")
+            with preserved_global_generators(), spread_over(self.algorithm, self.config):
+                self.loop.history.evaluations = validate_again(self.run.checkpoints.folder, self.config)
         self.run.write_config(self.config)
         self.run.add_provenance(_provenance(self.config) | {"resumed_from": str(source)})
 
@@ -295,12 +346,13 @@ class Experiment:
 
         Raises:
             CheckpointError: another process is using the run.
+            ConfigurationError: the run was trained with other code or data.
         """
         options = options or SessionOptions()
         run_dir = Path(persistent_output_path(config.training.output_dir)) / str(config.training.name)
         if checkpoints := checkpoints_in(run_dir / FOLDER):
             options.display.say(f"Resuming from {checkpoints[-1]}")
-            return cls.resume(run_dir, overrides, replace(options, trust=config))
+            return cls.resume(run_dir, overrides, replace(options, trust=config), same_command=True)
         files = (path.relative_to(run_dir) for path in run_dir.rglob("*") if path.is_file())
         names = [str(file) for file in files if not any(part.startswith(".") for part in file.parts)]
         if (
@@ -431,9 +483,9 @@ def _provenance(config: Config) -> dict[str, Any]:
 
 
 def _resumed_config(
-    source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
-) -> tuple[Config, PolicyMapping]:
-    """Return the configuration of a resumed run, and its mapping from agents to policies."""
+    source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], trust: Trust
+) -> Config:
+    """Return the configuration of a resumed run."""
     name = f"{source}/{CONFIG}"
     if not checkpoint.state:
         agents = shell.quote(checkpoint_name(source))
@@ -442,8 +494,13 @@ def _resumed_config(
             "--checkpoint to evaluate, deploy or export. To train the agents further, start a new "
             f"run with --training.initial_checkpoint {agents}"
         )
+    if "trainer" in checkpoint.state:
+        raise CheckpointError(
+            f"{source}: was saved by a Trainer on {checkpoint.custom_environment or 'an Environment'}. "
+            "Resume it with Trainer.load_checkpoint"
+        )
     if "online" in checkpoint.state:
-        saved = saved_config(checkpoint.config, name, {"training.check_memory": False}, trust=options.trust)
+        saved = saved_config(checkpoint.config, name, {"training.check_memory": False}, trust=trust)
         command = shell.join(["deploy", "--learn", "--checkpoint", str(source), *trust_arguments(saved)])
         raise CheckpointError(
             f"{source}: cannot be resumed as a training run, because this checkpoint was saved by online "
@@ -456,12 +513,19 @@ def _resumed_config(
                 "the old value. Start a new run instead. Only these settings can be changed: "
                 f"{', '.join(sorted(CHANGEABLE_ON_RESUME))}"
             )
-    config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
+    config = saved_config(checkpoint.config, name, overrides, trust=trust)
     _check_data_unchanged(source, checkpoint, config)
+    return config
+
+
+def _resumed_team(
+    source: Path, checkpoint: Checkpoint, config: Config, options: SessionOptions
+) -> PolicyMapping:
+    """Return the checkpoint's mapping from agents to policies, which must fit the environment."""
     current = _check_setup(config, options, checkpoint.team)
     if differing := checkpoint.team.differences(current):
         raise CheckpointError(f"{source}: belongs to another environment: {'; '.join(differing.values())}")
-    return config, replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
+    return replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
 
 
 def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) -> None:
@@ -475,18 +539,7 @@ def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) 
         if before and digest not in ([before[path]] if path in before else before.values())
     ]
     if changed:
-        raise ConfigurationError(
-            f"{', '.join(changed)}: has changed since {run_dir or source} was started, so new validation "
-            "scores could not be compared with the saved ones. Restore the data, or start a new run under "
-            "another --training.name"
-        )
-    for path, digest in option_digests(config).items():
-        if before.get(path, digest) != digest:
-            logger.warning(
-                "%s: has changed since the run was started. If the environment reads it, validation scores "
-                "on the old and the new data compete for the best checkpoint; start a new run instead",
-                path,
-            )
+        raise changed_inputs_error(run_dir or source, changed, _NEW_RUN)
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:

@@ -27,17 +27,17 @@ from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
 from camac_dra.training.custom.model import (
     build_trainer_config,
+    check_late_settings,
     sync_config,
     upgrade_checkpoint,
-    warn_of_late_settings,
     warn_of_unused_hyperparameters,
     wrap_model,
 )
 from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
+    check_unused_changes,
     find_environment_change,
-    warn_of_unused_changes,
 )
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import held_out_measures
@@ -128,7 +128,8 @@ class Trainer:
         self._algorithm: ArrayAlgorithm | None = None  # kept between calls of train_episode
         self._stop: Any = lambda: None
         self._core = env.core  # the core that the configuration matches_saved_model
-        self._sequential = False  # whether to step ``env`` itself instead of a vector environment
+        self._change: str | None = None  # the customised part of ``env``, which is then stepped itself
+        self._action_mode = MOST_LIKELY  # the better one in the latest validation
         # The attributes' values at the last check, to detect assignments
         self._synced_model, self._synced_parameters = model, list(model.parameters())
         self._synced_config, self._synced_env = self.config, (env, env.core)
@@ -153,7 +154,7 @@ class Trainer:
         check_environment(self.env)
         stepped = self.env, self.env.core
         if self.config is not self._synced_config or not same_objects(stepped, self._synced_env):
-            warn_of_late_settings(self.config, self._synced_config)
+            check_late_settings(self.config, self._synced_config)
             self._synced_config, self._synced_env = self.config, stepped
             self._share_agreement()
             self._close()
@@ -167,7 +168,7 @@ class Trainer:
         algorithm is stopped.
         """
         self._sync_assignments()
-        warn_of_unused_changes(self.env)
+        check_unused_changes(self.env)
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
@@ -176,11 +177,10 @@ class Trainer:
                 "directly, one episode at a time and without workers. This is slower than running parallel "
                 "environments"
             )
-        sequential = change is not None
-        if plain(config.model_dump()) != plain(self.config.model_dump()) or sequential != self._sequential:
+        if plain(config.model_dump()) != plain(self.config.model_dump()) or change != self._change:
             self._close()
         self.config = self._synced_config = config
-        self._sequential = sequential
+        self._change = change
 
     @contextmanager
     def _on_learner_device(self) -> Iterator[None]:
@@ -230,7 +230,7 @@ class Trainer:
             if check_integer("num_steps", num_steps, 1, ConfigurationError) > length:
                 warn_once(f"num_steps is {num_steps}, but episodes end after {length} steps")
             length = min(length, int(num_steps))
-        self._warn_of_skipped_methods()
+        self._check_overrides()
         self._close()
         try:
             with self._on_learner_device():
@@ -247,22 +247,24 @@ class Trainer:
         that maximum allows. For example, 10 episodes with a maximum of 8 are run as two batches of 5.
         """
         limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
-        if self._sequential:  # a round is one iteration, with about as many steps as a vectorised one
+        if self._change:  # a round is one iteration, with about as many steps as a vectorised one
             config = self.config.with_value("environment.max_episode_length", length)
             steps = self._learner.sampled(config.with_value("training.num_episodes", num_episodes))[1]
             limit = max(1, min(limit, num_episodes) * min(steps, length) // length)
         return math.ceil(num_episodes / math.ceil(num_episodes / limit))
 
-    def _warn_of_skipped_methods(self) -> None:
-        """Warn if a subclass overrides methods that `train` does not call."""
+    def _check_overrides(self) -> None:
+        """Raise `ConfigurationError` if a subclass overrides methods that `train` does not call."""
         name = type(self).__name__
         overrides = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
         if "train_episode" in overrides:
-            warn_once(
+            raise ConfigurationError(
                 f"train() does not call {name}.train_episode. To use your override, call it in a custom loop"
             )
         if "evaluate" in overrides and "score" not in overrides and self.config.training.early_stopping:
-            warn_once(f"training.early_stopping uses score(), not {name}.evaluate(). Override score() too")
+            raise ConfigurationError(
+                f"training.early_stopping uses score(), not {name}.evaluate(). Override score() too"
+            )
 
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
@@ -326,7 +328,7 @@ class Trainer:
             "training.num_episodes": total,
         }.items():
             config = config.with_value(path, value)
-        make = self._sequential_algorithm if self._sequential else self._vector_algorithm
+        make = self._sequential_algorithm if self._change else self._vector_algorithm
         self._algorithm = make(config, round_size)
         return self._algorithm
 
@@ -383,12 +385,12 @@ class Trainer:
 
     # Evaluation
 
-    def evaluate(self, num_episodes: int, *, action_mode: str = MOST_LIKELY) -> dict[str, float]:
+    def evaluate(self, num_episodes: int, *, action_mode: str | None = None) -> dict[str, float]:
         """Run the model on held-out episodes, and return the mean of each metric over those episodes.
 
         The episodes are generated from the held-out data with ``training.evaluation_seed``, so they are the
-        same for every call and every model. By default, agents take their most likely actions, just as an
-        `Agent` does. With ``action_mode="sampled"``, agents sample their actions instead.
+        same for every call and every model. ``action_mode`` is ``most_likely``, which an `Agent` uses, or
+        ``sampled``. By default, it is the one that does better in ``num_episodes`` validation episodes.
 
         Returns:
             The metrics by name. ``avg_reward`` and ``std_reward`` are the mean and standard deviation of the
@@ -397,8 +399,8 @@ class Trainer:
             ``lost_share``.
 
         Raises:
-            ConfigurationError: ``num_episodes`` is below 1 or needs too much memory, or the model does not
-                support ``action_mode``.
+            ConfigurationError: ``num_episodes`` is below 1 or needs too much memory, the model does not
+                support ``action_mode``, or a customised ``env.core`` cannot switch to the held-out data.
         """
         check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
@@ -407,9 +409,11 @@ class Trainer:
             f"num_episodes {num_episodes}", check_memory=self.config.training.check_memory
         )
         seed = self.config.training.evaluation_seed
-        policy = self._policy_for(action_mode)
+        if action_mode is None and len(self._policy_for(MOST_LIKELY).action_modes) > 1:
+            self._validate(self.config.with_value("training.evaluation_episodes", num_episodes))
+        policy = self._policy_for(action_mode or self._action_mode)
         with self._on_learner_device():
-            if self._sequential:
+            if self._change:
                 with held_out_data(self.env.core):
                     metrics = evaluate_sequentially(policy, self.env, num_episodes, seed).means()
             else:
@@ -426,17 +430,21 @@ class Trainer:
         """
         self._check_scalers_unchanged()
         self._sync_environment()
+        return self._validate(self.config)
+
+    def _validate(self, config: Config) -> float:
+        """Return the validation score of the better action mode, and remember that mode."""
         modes = self._policy_for(MOST_LIKELY).action_modes
         with self._on_learner_device():
-            return max(self._score_of(self._policy_for(mode)) for mode in modes)
+            scores = {mode: self._score_of(self._policy_for(mode), config) for mode in modes}
+        self._action_mode = max(scores, key=scores.__getitem__)
+        return scores[self._action_mode]
 
-    def _score_of(self, policy: JointPolicy) -> float:
-        if not self._sequential:
-            return float(held_out_measures(self.config, policy)["score"])
-        episodes = validation_episodes(self.config)
-        return evaluate_sequentially(policy, self.env, episodes, selection_seed(self.config)).means()[
-            "avg_reward"
-        ]
+    def _score_of(self, policy: JointPolicy, config: Config) -> float:
+        if not self._change:
+            return float(held_out_measures(config, policy)["score"])
+        result = evaluate_sequentially(policy, self.env, validation_episodes(config), selection_seed(config))
+        return result.means()["avg_reward"]
 
     def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
@@ -467,7 +475,7 @@ class Trainer:
         """Save the weights, optimiser, configuration and metrics to the folder ``path``.
 
         An existing checkpoint is replaced atomically. The checkpoint holds plain tensors and values, and
-        covers all state except a `DQNAgent`'s replay buffer. A `PolicyNetwork` resumes from it bit-exactly.
+        training resumes from it bit-exactly; see ``training.checkpoint_replay`` for large replay buffers.
 
         Raises:
             OutputError: the path is not writable, or the disk is full.
@@ -479,21 +487,23 @@ class Trainer:
         checkpoint = Checkpoint(
             weights=learner.pop("weights"),
             optimizers=learner.pop("optimizers"),
-            state={"trainer": counts, "model": self._model_description(), "learner": learner},
+            state={
+                "trainer": counts,
+                "model": self._model_description(),
+                "learner": learner,
+                "memory": self._learner.get_memory(),
+            },
             config=as_yaml(self.config),
             metrics=self.metrics_tracker.to_dict(),
             team=self._learner.team,
             iteration=self._calls,
             env_steps=self.env_steps,
+            action_mode=self._action_mode,
+            custom_environment=self._change and f"{type(self.env).__name__} with a custom {self._change}",
         )
         write_checkpoint(path, checkpoint, replace=True)
         for setting in unimportable_functions(self.config):
             warn_once(f"{path}: {describe_unsaved_code(setting)}")
-        if self._sequential:
-            warn_once(
-                f"The checkpoint contains the settings of {type(self.env).__name__}, but not its code, so "
-                "the evaluate and deploy commands would run without that code. Use Trainer.evaluate instead"
-            )
 
     def load_checkpoint(self, path: StrPath) -> None:
         """Resume from a checkpoint that `save_checkpoint` wrote for the same kind of model and environment.
@@ -523,7 +533,10 @@ class Trainer:
             checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._restore_learner({**state["learner"], **parts}, state["trainer"]["env_steps"])
-            self._learner.set_memory(None)
+            try:
+                self._learner.set_memory(state.get("memory"))
+            except CheckpointError:  # this trainer's replay buffer has another size
+                self._learner.set_memory(None)
             self.metrics_tracker.load_dict(checkpoint.metrics)
             self.episodes = state["trainer"]["episodes"]
             self.env_steps = state["trainer"]["env_steps"]

@@ -1,14 +1,23 @@
-"""The data files that a configuration names, and their digests."""
+"""The files that a configuration names, and their digests."""
 
 from __future__ import annotations
 
+import glob
+import hashlib
 import os
 from collections.abc import Mapping
+from contextlib import suppress
+from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
+from camac_dra.utils.code_files import code_digests
+from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.manifest import file_digest
+from camac_dra.utils.upload.texts import possible_paths
+
+MAX_FOLDER_ENTRIES = 10_000  # that are compared
 
 
 def data_files(config: Config) -> list[str]:
@@ -21,11 +30,36 @@ def data_digests(config: Config) -> dict[str, str]:
     return {path: file_digest(path) for path in data_files(config)}
 
 
-def option_digests(config: Config) -> dict[str, str]:
-    """Return the digests of the files that a factory gets in training or validation, which may be outputs."""
-    problem = config.environment
-    paths = _find_files(problem.factory_options) + _find_files(problem.validation_options)
-    return {path: file_digest(path) for path in paths if os.access(path, os.R_OK)}
+def input_digests(config: Config) -> dict[str, str]:
+    """Return the digests of a configuration's data files, its `option_paths` and its code, by path."""
+    options = {}
+    for path in option_paths(config):
+        with suppress(OSError):  # unreadable, or a temporary file
+            options[path] = _listing_digest(path) if os.path.isdir(path) else file_digest(path)
+    return options | data_digests(config) | code_digests(config)
+
+
+def _listing_digest(folder: str) -> str:
+    names = sorted({*glob.glob("*", root_dir=folder)} - {"__pycache__"})
+    return hashlib.sha256(repr(names).encode()).hexdigest()
+
+
+def option_paths(config: Config) -> dict[str, int]:
+    """Return the files and folders that the options of the user's code name, with their times of change.
+
+    The contents of folders and the matches of patterns are included, except hidden ones. Any may be outputs.
+    """
+    times = {}
+    for text in possible_paths([config.value_at(name) for name in chain(*CODE_SETTINGS.values())]):
+        path = os.path.expanduser(text)
+        if not path.strip("./*") or "\0" in path:  # a decimal point, a separator or a wildcard
+            continue
+        inside = os.path.join(glob.escape(path), "**") if os.path.isdir(path) else path
+        for found in (path, *islice(glob.iglob(inside, recursive=True), MAX_FOLDER_ENTRIES)):
+            if (os.path.isfile(found) or os.path.isdir(found)) and "__pycache__" not in found:
+                with suppress(OSError):
+                    times[os.path.normpath(found)] = os.stat(found).st_mtime_ns
+    return times
 
 
 def _find_files(value: Any) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -26,7 +27,9 @@ def tested(monkeypatch: pytest.MonkeyPatch) -> Any:
 
     def resolve(stored: Any, overrides: dict[str, Any], trust: bool = True) -> Any:
         monkeypatch.setattr(checkpoint_config, "find_checkpoint", lambda path, prefer_best: Path(path))
-        monkeypatch.setattr(checkpoint_config, "read_manifest", lambda folder: None)
+        monkeypatch.setattr(
+            checkpoint_config, "read_manifest", lambda folder: SimpleNamespace(custom_environment=None)
+        )
         monkeypatch.setattr(checkpoint_config, "read_config_text", lambda manifest: as_yaml(stored))
         _, config = checkpoint_config.checkpoint_and_config("run", None, overrides, trust=trust)
         return config.held_out().environment

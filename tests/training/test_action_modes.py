@@ -196,7 +196,11 @@ def test_trainer_evaluates_with_sampled_actions_on_request():
     env = Environment({"num_agents": 3, "max_episode_length": 10})
     trainer = Trainer(env, PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0), {})
     sampled = trainer.evaluate(2, action_mode="sampled")
-    assert trainer.evaluate(2, action_mode="sampled") == sampled != trainer.evaluate(2)
+    assert (
+        trainer.evaluate(2, action_mode="sampled")
+        == sampled
+        != trainer.evaluate(2, action_mode="most_likely")
+    )
 
 
 def test_trainer_score_is_the_better_of_the_sampled_and_most_likely_action_scores():

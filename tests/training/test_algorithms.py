@@ -102,7 +102,8 @@ def test_resume_is_bit_exact(make: Make, kind: str, settings: dict[str, Any]) ->
     assert resumed.counters.iterations == 7
 
 
-def test_resume_without_the_replay_buffer_warns_and_continues(make: Make) -> None:
+def test_resume_without_the_replay_buffer_warns_and_continues(make: Make, monkeypatch) -> None:
+    monkeypatch.setattr("camac_dra.training.algorithms.replay_learner.MAX_SAVED_BYTES", 100)
     algorithm = make(kind="dqn")
     resumed = make(kind="dqn")
     algorithm.train()

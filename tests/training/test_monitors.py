@@ -84,6 +84,7 @@ def warnings_of(config, caplog, iterations=2):
 
 
 def game(tmp_path, name, options, **settings):
+    settings = {"training__clip_reward_outliers": True, **settings}
     return foreign(tmp_path, f"{__name__}.{name}", environment__factory_options=options, **settings)
 
 
@@ -191,14 +192,14 @@ def test_rare_huge_reward_counts_in_the_validation_score(tmp_path):
     assert score == pytest.approx(1e6 / (4 * 2), abs=5)  # 4 episodes, 2 agents
 
 
-@pytest.mark.parametrize(("clips", "trained_on"), [(True, -10), (False, -1e6)])
+@pytest.mark.parametrize(("clips", "trained_on"), [(True, -10), (False, -1e6), (None, -1e6)])
 def test_warning_names_the_setting_that_turns_clipping_off(clips, trained_on):
     rewards = fragment({(3, 1, 0): -1e6})
     monitor = ExperienceMonitor(build_config("test", {"training.clip_reward_outliers": clips}), AGENTS, 0)
     active, done = np.ones((5, 2, 2), bool), np.zeros((5, 2), bool)
     warnings = monitor.check(1, np.zeros((6, 2, 2, 1)), rewards, active, done)
     assert rewards.min() == trained_on
-    assert ["training.clip_reward_outliers" in warning for warning in warnings] == [True] * clips
+    assert ["training.clip_reward_outliers" in warning for warning in warnings] == [True] * bool(clips)
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
@@ -251,7 +252,9 @@ def test_agents_learn_despite_a_huge_reward(tmp_path, caplog, algorithm, huge):
 def test_only_a_learner_that_reads_rewards_hears_of_outliers(reads_rewards):
     rewards = np.ones((10, 1, 2))
     rewards[3, 0, 1] = 1e6
-    monitor = ExperienceMonitor(build_config("test"), AGENTS, 0, reads_rewards)
+    monitor = ExperienceMonitor(
+        build_config("test", {"training.clip_reward_outliers": True}), AGENTS, 0, reads_rewards
+    )
     active, done = np.ones((10, 1, 2), bool), np.zeros((10, 1), bool)
     assert len(monitor.check(1, np.zeros((11, 1, 2, 1)), rewards, active, done)) == reads_rewards
 
@@ -259,7 +262,7 @@ def test_only_a_learner_that_reads_rewards_hears_of_outliers(reads_rewards):
 @pytest.mark.slow
 def test_resumed_run_remembers_its_outliers(tmp_path):
     def config(name):
-        return foreign(tmp_path / name, f"{__name__}.Bonus")
+        return foreign(tmp_path / name, f"{__name__}.Bonus", training__clip_reward_outliers=True)
 
     _, whole = train(config("whole"))
     _, stopped = train(config("stopped"), SignalAfter(1))

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.checkpoints import read_checkpoint
+from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment, SessionOptions
@@ -83,24 +83,29 @@ def assert_policy_copies_agree(run: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dqn", "sac"])
 def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Path, kind: str) -> None:
-    def config(name: str, **more: Any) -> Any:
-        options = {**KINDS[kind], "training.output_dir": str(tmp_path), "training.name": name, **more}
+    def config(name: str) -> Any:
+        options = {**KINDS[kind], "training.output_dir": str(tmp_path), "training.name": name}
         return build_config(root / "rllib_configs" / "test.yaml", options)
 
-    _, whole = train(config("whole", **{"training.checkpoint_replay": True}))
+    _, whole = train(config("whole"))
     display = SignalAfter(2)
-    started = Experiment.start(
-        config("cut", **{"training.checkpoint_replay": True}), SessionOptions(display=display)
-    )
+    started = Experiment.start(config("cut"), SessionOptions(display=display))
     with started as experiment:
         assert experiment.train() is Status.INTERRUPTED
         cut = experiment.run.path
     assert resume(cut) == (Status.COMPLETE, cut)
     assert_same_training(whole, cut)
+    saved = [
+        read_checkpoint(path).state["algorithm"]["memory"] for path in checkpoints_in(cut / "checkpoints")
+    ]
+    assert [memory is not None for memory in saved] == [False, False, True]
 
 
 @pytest.mark.slow
-def test_resuming_without_a_saved_replay_buffer_causes_a_warning(root: Path, tmp_path: Path) -> None:
+def test_resuming_without_a_saved_replay_buffer_causes_a_warning(
+    root: Path, tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr("camac_dra.training.algorithms.replay_learner.MAX_SAVED_BYTES", 100)
     options = {**KINDS["dqn"], "training.output_dir": str(tmp_path), "training.name": "run"}
     display = SignalAfter(2)
     started = Experiment.start(

@@ -26,7 +26,6 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.schema import Config
 from tests.deadlines import shifting
-from tests.environment.other_apis import Lamps
 from tests.training.small_runs import (
     ITERATIONS,
     SHORT_EPISODES,
@@ -37,7 +36,6 @@ from tests.training.small_runs import (
     resume,
     train,
 )
-from tests.training.test_foreign_training import foreign
 
 
 @pytest.mark.slow
@@ -95,7 +93,9 @@ def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path,
     }
 
     def config(name: str) -> Config:
-        return build_config(root / "rllib_configs" / f"{file}.yaml", {**common, "training.name": name})
+        return build_config(
+            root / "rllib_configs" / f"{file}.yaml", {**common, "training.name": name}, refuse_unused="none"
+        )
 
     _, whole = train(config("whole"))
     _, cut = train(config("cut"), SignalAfter(6))
@@ -363,22 +363,6 @@ def test_changed_data_are_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             Experiment.resume(source, overrides)
         file.write_text(original)
     Experiment.resume(source, overrides).close()
-
-
-def game_with_data(path: str) -> Lamps:
-    return Lamps()
-
-
-@pytest.mark.slow
-def test_changed_file_of_a_third_party_environment_is_reported(tmp_path: Path, caplog) -> None:
-    (data := tmp_path / "levels.txt").write_text("easy")
-    config = foreign(tmp_path, f"{__name__}.game_with_data", environment__factory_options={"path": str(data)})
-    with Experiment.start(config) as experiment:
-        source = experiment.run.checkpoints.save(experiment.loop.snapshot())
-    for text, is_reported in (("easy", False), ("hard", True)):
-        data.write_text(text)
-        Experiment.resume(source, options=SessionOptions(trust=True)).close()
-        assert ("levels.txt: has changed" in caplog.text) == is_reported
 
 
 def test_a_signal_saves_the_last_iteration_before_the_running_one_ends(small: Any, monkeypatch) -> None:

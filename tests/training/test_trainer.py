@@ -374,7 +374,7 @@ def test_ppo_resumes_bit_exactly(settings: dict[str, Any], tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_path: Path) -> None:
+def test_dqn_resumes_with_its_replay_buffer(settings: dict[str, Any], tmp_path: Path) -> None:
     model = dqn()
     again = dqn(seed=1)
     trainer = trainer_of(settings, model)
@@ -385,8 +385,8 @@ def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_p
     resumed.load_checkpoint(tmp_path / "checkpoint")
     assert same(weights(model), weights(again))
     assert resumed.episodes == 4
-    trainer.load_checkpoint(tmp_path / "checkpoint")  # clears its replay buffer
     assert resumed.train(2)["episode_rewards"] == trainer.train(2)["episode_rewards"]
+    assert same(weights(model), weights(again))
     names = {path.name for path in (tmp_path / "checkpoint").iterdir()}
     assert {"model_weights.pt", "optimizer_state.pt", "config.yaml", "metrics.json"} <= names
 

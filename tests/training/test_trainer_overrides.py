@@ -16,13 +16,16 @@ from gymnasium import spaces
 from camac_dra.environment import Environment, Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, PolicyNetwork, as_policy
+from camac_dra.models.checkpoint_config import checkpoint_and_config
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.environments import vector_factory
+from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError, ModelError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError
+from tests.priced import priced
 
 AGENTS = 3
 STEPS = 5
@@ -130,11 +133,50 @@ def test_trainer_uses_the_rewards_returned_by_an_overridden_step_method(name: st
     assert trainer.score() == total
 
 
-def test_saving_warns_that_the_checkpoint_omits_the_code_of_an_environment_subclass(tmp_path, caplog):
+def test_checkpoint_of_an_environment_subclass_is_not_played_on_the_plain_class(tmp_path):
     Trainer(Environment(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "plain")
-    assert not caplog.text
-    Trainer(Penalizing(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
-    assert "settings of Penalizing, but not its code" in caplog.text
+    Trainer(Penalizing(PROBLEM), policy(), {}).save_checkpoint(own := tmp_path / "own")
+    checkpoint_and_config(tmp_path / "plain", None, {})
+    with pytest.raises(CheckpointError, match="Penalizing with a custom step"):
+        checkpoint_and_config(own, None, {})
+    with pytest.raises(CheckpointError, match="Penalizing with a custom step"):
+        Experiment.resume(own)
+    assert checkpoint_and_config(own, own / "config.yaml", {})[1].environment.num_agents == AGENTS
+
+
+def test_customised_core_is_not_evaluated_on_its_training_data(tmp_path):
+    def customised(config):
+        env = Environment(config)
+        env.core.rewarder.credit = "team"
+        return env
+
+    config = priced(tmp_path, [1.0] * 6 + [9.0] * 4, np.full((10, 2), 2.0), 6, max_episode_length=3)
+    env = customised(config)
+    model = PolicyNetwork(env.observation_space.shape[0], env.action_space.n, hidden_sizes=(8,), seed=0)
+    trainer = Trainer(env, model, {})
+    with pytest.raises(ConfigurationError, match=r"custom core\.rewarder"):
+        trainer.evaluate(1)
+    trainer.env = customised(trainer.config.held_out())
+    assert trainer.evaluate(1) == Trainer(Environment(config), model, {}).evaluate(1)
+
+
+class Varied(Environment):
+    """Pays for each different action, which agents with one most likely action miss."""
+
+    def step(self, actions):
+        observations, rewards, dones, infos = super().step(actions)
+        return observations, dict.fromkeys(rewards, float(len({*map(int, actions.values())}))), dones, infos
+
+
+def test_evaluation_and_checkpoint_use_the_better_action_mode(tmp_path):
+    model = policy()
+    for parameter in model.parameters():
+        parameter.data.zero_()
+    trainer = Trainer(Varied(PROBLEM), model, {})
+    assert trainer.evaluate(2, action_mode="most_likely")["avg_reward"] == AGENTS * STEPS
+    assert trainer.evaluate(2) == trainer.evaluate(2, action_mode="sampled")
+    trainer.save_checkpoint(tmp_path / "saved")
+    assert load_policy(tmp_path / "saved").action_mode == "sampled"
 
 
 def test_monkeypatched_environment_step_method_is_used(monkeypatch: pytest.MonkeyPatch) -> None:

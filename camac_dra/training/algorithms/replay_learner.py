@@ -34,6 +34,7 @@ MIN_UPDATES = 400
 MAX_EPOCHS = 8
 MIN_ITERATIONS = 80
 MIN_FRAGMENT_LENGTH = 10
+MAX_SAVED_BYTES = 2**28  # of the replay buffers in a checkpoint, without ``checkpoint_replay``
 SOFT_UPDATE_RATE = 0.01  # Polyak rate of a target network that moves at every update
 
 ValueT = TypeVar("ValueT", bound=nn.Module)
@@ -215,11 +216,9 @@ class ReplayLearner(Learner[NetworksT]):
         self._update_debt = float(state["owed"])
 
     def get_memory(self) -> dict[str, Any] | None:
-        """Return the contents of the replay buffers, or None if ``checkpoint_replay`` is off.
-
-        A resumed run needs these contents to continue exactly as an uninterrupted run would.
-        """
-        if not self.config.training.checkpoint_replay:
+        """Return the contents of the replay buffers, or None if they are too large for a checkpoint."""
+        size = sum(buffer.nbytes for buffer in self.buffers.values())
+        if size > MAX_SAVED_BYTES and not self.config.training.checkpoint_replay:
             return None
         return {name: buffer.get_state() for name, buffer in self.buffers.items()}
 
@@ -244,7 +243,7 @@ class ReplayLearner(Learner[NetworksT]):
             return None
         return (
             "The replay buffer is not in the checkpoint, so it starts empty. "
-            "Set training.checkpoint_replay: true to save it in later checkpoints"
+            "Set training.checkpoint_replay: true to save it in every checkpoint"
         )
 
 

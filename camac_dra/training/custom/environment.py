@@ -22,7 +22,7 @@ from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.custom.overrides import find_core_change
 from camac_dra.training.evaluation.episodes import EvaluationResult
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left
 
@@ -145,16 +145,18 @@ def held_out_data(core: VectorEnvironment) -> Iterator[None]:
     """Make a vector environment use its evaluation data for the duration of a ``with`` block.
 
     The evaluation data consists of the days or recorded traces that are held out from training.
+
+    Raises:
+        ConfigurationError: there are such data, but ``core`` has a customised part.
     """
     held_out = core.config.held_out()
     if held_out == core.config:
         yield
     elif change := find_core_change(core):
-        warn_once(
-            "evaluate() uses the training data instead of the held-out data. Switching to the held-out data "
-            f"requires a new environment, which would not have your custom {change}"
+        raise ConfigurationError(
+            f"The held-out data need a new environment, which would not have your custom {change}. Create "
+            "one from trainer.config.held_out(), customise it, and assign it to trainer.env"
         )
-        yield
     else:
         other = VectorEnvironment(held_out, agreement=core.agreement, autoreset=False)
         other.topology = core.topology

@@ -86,7 +86,7 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
     _warn_of_overruled("training", merged.get("training") or {}, forced)
     merged["training"] = {**(merged.get("training") or {}), **forced}
     merged["environment"] = problem.model_dump()
-    checked = build_config(merged)
+    checked = build_config(merged, refuse_unused="none")  # the model chooses the algorithm
     if checked.training.critic != "local":
         raise ConfigurationError(
             f"training.critic: must be 'local' with a Trainer, got {checked.training.critic!r}. The Trainer "
@@ -187,11 +187,13 @@ def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
             )
 
 
-def warn_of_late_settings(config: Config, previous: Config) -> None:
-    """Warn if an assigned ``config`` changes the settings of the existing networks, optimiser or buffer."""
+def check_late_settings(config: Config, previous: Config) -> None:
+    """Raise `ConfigurationError` if an assigned ``config`` does not fit what was built already."""
     for path in _BUILT_FROM:
         if attrgetter(path)(config) != attrgetter(path)(previous):
-            warn_once(f"{path} was changed after the Trainer was built from it. Create a new Trainer")
+            raise ConfigurationError(
+                f"{path} was changed after the Trainer was built from it. Create a new Trainer"
+            )
 
 
 def _check_same_environment(

@@ -24,6 +24,7 @@ from camac_dra.models.checkpoints import (
     Manifest,
     best_checkpoint_in,
     checkpoints_in,
+    read_checkpoint,
     read_manifest,
     write_checkpoint,
 )
@@ -49,11 +50,15 @@ from camac_dra.utils.schema import Config
 
 
 class CheckpointStore:
-    """A folder of checkpoints. Only the best checkpoint and the ``keep`` most recent ones are retained."""
+    """A folder of checkpoints. Only the best checkpoint and the ``keep`` most recent ones are retained.
+
+    Unless ``keeps_replay`` is set, a checkpoint loses its replay buffers when a later one is saved.
+    """
 
     def __init__(self, folder: StrPath, keep: int) -> None:
         self.folder = Path(folder)
         self.keep = keep
+        self.keeps_replay = True
 
     def save(self, checkpoint: Checkpoint) -> Path:
         """Write a checkpoint, prune old ones, and return its folder.
@@ -69,6 +74,10 @@ class CheckpointStore:
         if not exists or (checkpoint.score is not None and read_manifest(path).score is None):
             write_checkpoint(path, checkpoint, replace=exists)
         self.prune()
+        for previous in [] if exists or self.keeps_replay else checkpoints_in(self.folder)[-2:-1]:
+            with suppress(CheckpointError):  # a damaged checkpoint cannot be resumed either
+                if (saved := read_checkpoint(previous)).state["algorithm"].get("memory"):
+                    write_checkpoint(previous, saved.without_replay(), replace=True)
         return path
 
     def latest(self) -> Path | None:
@@ -303,6 +312,17 @@ def wait_until_unlocked(path: Path, seconds: float) -> None:
         time.sleep(0.1)
 
 
+LOCATION_SETTINGS = ("name", "output_dir")
+# Settings that describe the machines or the session, so they are not part of a run's identity.
+SESSION_SETTINGS = (
+    *LOCATION_SETTINGS,
+    "num_workers",
+    "min_workers",
+    "num_learners",
+    "num_gpus",
+    "torch_threads",
+    "wait_limit",
+)
 _ADDED_SETTINGS = (
     "environment.competitive",
     "environment.custom_auction",
@@ -341,6 +361,8 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     """
     if config.model.convolution:  # builds the same network as the default
         config = config.with_value("model.convolution", None)
+    if config.training.clip_reward_outliers:  # the default of the releases up to 0.5.0
+        config = config.with_value("training.clip_reward_outliers", None)
     data: dict[str, dict[str, Any]] = json.loads(
         json.dumps(_as_json(as_portable_dict(config.for_training())))
     )

@@ -20,7 +20,9 @@ from camac_dra.models.checkpoints import (
 from camac_dra.training.persistence.mirror import mirrored
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
+    LOCATION_SETTINGS,
     PROVENANCE,
+    SESSION_SETTINGS,
     RunDirectory,
     check_name,
     check_same_settings,
@@ -37,18 +39,6 @@ from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-
-LOCATION_SETTINGS = ("name", "output_dir")
-# Settings that describe the machines or the session, so they are not part of a run's identity.
-SESSION_SETTINGS = (
-    *LOCATION_SETTINGS,
-    "num_workers",
-    "min_workers",
-    "num_learners",
-    "num_gpus",
-    "torch_threads",
-    "wait_limit",
-)
 
 
 @dataclass(frozen=True)
@@ -175,5 +165,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
         section, _, name = setting.partition(".")
         if before[section].pop(name, None) != (value := now[section].pop(name, None)):
             changes[setting] = value
+    if config.training.clip_reward_outliers:  # `comparable_settings` does not tell it from the default
+        changes["training.clip_reward_outliers"] = True
     check_same_settings(run_dir, before, now)
     return changes

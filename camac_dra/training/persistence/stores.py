@@ -14,6 +14,7 @@ from camac_dra.training.persistence.store_processes import StoreProcesses
 from camac_dra.training.persistence.store_worker import ArrowFolder
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes
+from camac_dra.utils.urls import keys_in
 
 
 def is_url(location: str) -> bool:
@@ -32,9 +33,7 @@ def check_no_credentials(url: str, option: str) -> None:
 
     The command line is saved with the run, so credentials in the URL would be saved too.
     """
-    if re.match(r"[^/]*//[^/?]*:[^?]*@", url) or re.search(
-        r"(?i)[?&][\w-]*(sig|token|secret|key|password)", url
-    ):
+    if keys_in(url):
         raise ConfigurationError(
             f"{option}: the URL must not contain credentials, because the command line is saved with the "
             "run. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or your storage provider's equivalent"

@@ -136,7 +136,7 @@ class TrainingConfig(Section):
     check_workers: bool = setting(
         True,
         "Before training, stop if a worker plays a short episode differently from the main process, given "
-        "the same seed and actions. Set it to false to allow the difference.",
+        "the same seed and actions, or if that cannot be checked. Set it to false to skip the check.",
         resumable=True,
     )
 
@@ -198,11 +198,10 @@ class TrainingConfig(Section):
     grad_clip: Positive | None = setting(
         0.5, "Clip the gradient norm to this value. If null, gradients are not clipped.", resumable=True
     )
-    clip_reward_outliers: bool = setting(
-        True,
-        "Clip a training reward that is over 100 times as large as all others, until such rewards recur. Set "
-        "it to false if rare huge rewards are real. Validation and tests never clip.",
-        If.READS_REWARDS,
+    clip_reward_outliers: bool | None = setting(
+        None,
+        "Clip a training reward that is over 100 times as large as all others, until such rewards recur. If "
+        "null, a new run does not clip. Validation and tests never clip.",
         resumable=True,
     )
     normalize_observations: bool = setting(
@@ -313,8 +312,8 @@ class TrainingConfig(Section):
     )
     checkpoint_replay: bool = setting(
         False,
-        "Save the replay buffer in checkpoints, so that a run resumes exactly. Otherwise a resumed run "
-        "starts with an empty buffer.",
+        "Save the replay buffer in every checkpoint, whatever its size. Otherwise only the latest checkpoint "
+        "has it, up to 256 MiB.",
         If.OWN_TRAINER,
         If.REPLAYS,
         resumable=True,

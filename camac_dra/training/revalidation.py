@@ -1,0 +1,40 @@
+"""Validates a run's stored checkpoints again, after its code or data have changed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+from camac_dra.models.checkpoints import checkpoints_in, read_checkpoint, write_checkpoint
+from camac_dra.models.policy_loading import joint_policy
+from camac_dra.training.evaluation.comparison import validate
+from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.utils.config.config_loader import as_yaml
+from camac_dra.utils.data_files import input_digests
+from camac_dra.utils.schema import Config
+
+
+def validate_again(folder: Path, config: Config) -> list[dict[str, Any]]:
+    """Move the checkpoints in ``folder`` to the changed problem of ``config``, and return their validations.
+
+    Their old scores and replay buffers are dropped. The latest comes last, so an interruption loses nothing.
+    """
+    evaluations: list[dict[str, Any]] = []
+    champion = None
+    inputs = {"data": input_digests(config)}
+    for path in checkpoints_in(folder):
+        saved = read_checkpoint(path)
+        if saved.score is not None:
+            policy = joint_policy(config, saved.team, saved.weights)
+            evaluation = saved.metrics["evaluations"][-1] | validate(config, policy, champion)
+            evaluations.append(evaluation)
+            policy.action_mode = evaluation["action_mode"]
+            saved = replace(saved, score=evaluation["score"], action_mode=policy.action_mode)
+            if all(saved.score >= other["score"] for other in evaluations):
+                champion = Champion(policy, evaluation.get("lead", 0.0))
+        state, metrics = saved.without_replay().state | inputs, saved.metrics | {"evaluations": evaluations}
+        write_checkpoint(
+            path, replace(saved, config=as_yaml(config), state=state, metrics=metrics), replace=True
+        )
+    return evaluations

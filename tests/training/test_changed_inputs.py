@@ -1,0 +1,151 @@
+"""A stored run never answers for other code or data, and a simulator's own outputs are no change."""
+
+from __future__ import annotations
+
+import importlib
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from camac_dra.models.checkpoints import checkpoints_in, read_manifest
+from camac_dra.training.experiment import Experiment
+from camac_dra.training.persistence.inputs import check_same_inputs
+from camac_dra.training.persistence.storage import stored
+from camac_dra.utils.code_files import code_digests
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import Config
+from tests.training.small_runs import SHORT_EPISODES, SignalAfter, metrics_of, resume, train
+from tests.training.test_foreign_training import foreign
+
+FILES = {
+    "wages/__init__.py": "",
+    "wages/rates.py": "RATE = 1.0\n",
+    "wages/unused.py": "",
+    "wages/game.py": """
+from pathlib import Path
+
+from tests.training.test_monitors import Echo
+
+
+class Paid(Echo):
+    def __init__(self, folders, log):
+        from .rates import RATE
+
+        super().__init__()
+        self.wage = RATE * sum(float(file.read_text()) for file in Path(folders[0]).glob("*.txt"))
+        self.log, self.steps = Path(log), 0
+
+    def play(self, actions):
+        self.steps += 1
+        if self.steps == 18:  # only in training
+            self.log.write_text(self.log.read_text() + "x")
+        rewards, leaving = super().play(actions)
+        return {agent: self.wage + 0.01 * reward for agent, reward in rewards.items()}, leaving
+""",
+    "data/base.txt": "100",
+    "data/steps.log": "",
+}
+
+
+def write(name: str, text: str) -> None:
+    """Change a file, as between two commands."""
+    Path(name).parent.mkdir(exist_ok=True)
+    Path(name).write_text(text)
+    forget_modules()
+
+
+def forget_modules() -> None:
+    for module in [module for module in sys.modules if module.startswith("wages")]:
+        del sys.modules[module]
+    importlib.invalidate_caches()
+
+
+@pytest.fixture
+def config(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Config]:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    for name, text in FILES.items():
+        write(name, text)
+    options = {"folders": ["data"], "log": "data/steps.log"}
+    yield foreign(tmp_path, "wages.game.Paid", environment__factory_options=options)
+    forget_modules()
+
+
+def repeat(config: Config) -> Experiment:
+    """Run the training command with ``--storage``."""
+    with (
+        stored(config, "store") as run,
+        Experiment.begin_or_resume(run.config, None, run.changes) as experiment,
+    ):
+        experiment.train()
+    return experiment
+
+
+def test_code_is_followed_through_imports_and_comments_do_not_count(config: Config) -> None:
+    before = code_digests(config)
+    own = [name for name in before if not name.startswith("tests/")]
+    assert own == ["wages/__init__.py", "wages/game.py", "wages/rates.py"]
+    write("wages/rates.py", "RATE=1.0  # per step\n")
+    assert code_digests(config) == before
+
+
+@pytest.mark.slow
+def test_finished_run_answers_only_for_its_own_code_and_data(config: Config) -> None:
+    run = repeat(config).run.path
+    assert Path("data/steps.log").read_text()
+    write("wages/unused.py", "RATE = 2.0\n")
+    assert repeat(config).was_finished
+    for name in ("data/base.txt", "wages/rates.py"):
+        write(name, FILES[name].replace("1", "3"))
+        for command in (lambda: repeat(config), lambda: resume(run), lambda: check_same_inputs(run, config)):
+            with pytest.raises(ConfigurationError, match=f"^{name}: has changed"):
+                command()
+        write(name, FILES[name])
+    with pytest.raises(ConfigurationError, match=r"^training\.clip_reward_outliers: has changed"):
+        repeat(config.with_value("training.clip_reward_outliers", True))
+    write("data/bonus.txt", "5")
+    with pytest.raises(ConfigurationError, match=r"^data: has changed"):
+        repeat(config)
+
+
+def scores(run: Path) -> list[float]:
+    """Return the validation scores in a run's checkpoints and metrics."""
+    saved = [read_manifest(path).score for path in checkpoints_in(run / "checkpoints")]
+    history = [evaluation["score"] for evaluation in metrics_of(run)["evaluations"]]
+    return [score for score in saved if score is not None] + history
+
+
+@pytest.mark.slow
+def test_resuming_with_changed_code_validates_the_checkpoints_again(config: Config) -> None:
+    _, run = train(config, SignalAfter(3))
+    assert scores(run) == pytest.approx([500] * 2, abs=0.1)
+    write("wages/rates.py", "RATE = 0.01\n")
+    resume(run)
+    assert scores(run) == pytest.approx([5] * 4, abs=0.1)
+    check_same_inputs(run, config)
+
+
+def rich(*_: Any) -> float:
+    return 100.0
+
+
+def poor(*_: Any) -> float:
+    return 1.0
+
+
+@pytest.mark.slow
+def test_scores_of_two_rewards_never_compete(tmp_path: Path) -> None:
+    settings = {
+        "environment.reward_fn": f"{__name__}.rich",
+        "environment.credit": "individual",
+        "training.output_dir": str(tmp_path),
+    }
+    _, run = train(build_config("test", SHORT_EPISODES | settings))
+    before = max(scores(run))
+    resume(run, environment__reward_fn=f"{__name__}.poor", training__num_episodes=24)
+    assert set(scores(run)) == {before / 100}
