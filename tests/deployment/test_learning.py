@@ -18,6 +18,7 @@ from camac_dra import run
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
 from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, LearningStore
+from camac_dra.deployment.runtime.deploy import _close_store
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.observations.slack import SlackFeature
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint, read_checkpoint
@@ -129,6 +130,8 @@ def test_failed_update_is_reported_and_decisions_continue(trained: Path, seen: n
     with open_store(trained, None) as store:
         store.add(ALL_AGENTS, background.collect(TIMEOUT))
     assert store.problems == {"an update failed: ZeroDivisionError: division by zero": 1}
+    _close_store(store, failures := [])
+    assert [str(failure) for failure in failures] == [f"--learn: {problem}" for problem in store.problems]
 
 
 @pytest.mark.slow
@@ -189,9 +192,9 @@ def learn_distinct_states(trained: Path, folder: Path) -> dict[str, LearnerState
     [
         (["agent_2", "agent_0", "agent_1"], []),
         (["new", "agent_0", "agent_1", "agent_2"], ["new"]),
-        (["agent_2"], ["agent_0, agent_1"]),
-        (["agent_0", "new", "agent_2"], ["new", "agent_1"]),
-        (["new"], ["new", "agent_0, agent_1, agent_2"]),
+        (["agent_2"], []),
+        (["agent_0", "new", "agent_2"], ["new"]),
+        (["new"], ["new"]),
     ],
 )
 def test_agents_get_back_their_own_state_by_name(
@@ -208,7 +211,13 @@ def test_agents_get_back_their_own_state_by_name(
         latest = store.get_agent_state(everyone)["acting.output_bias"]
     with open_store_for(agents, trained, trained, tmp_path) as store:
         np.testing.assert_equal(store.get_agent_state(everyone)["acting.output_bias"], latest)
-    assert [record.args[1] for record in caplog.records if record.name.endswith("store")] == warned
+    with open_store(trained, tmp_path) as store:  # all agents return
+        for index, name in enumerate(learned):
+            if name not in agents:
+                state = store.get_agent_state(np.array([index]))
+                for key in ("acting.output_bias", "exp_avg.output_bias", "accepted"):
+                    np.testing.assert_equal(state[key], learned[name][key])
+    assert [record.args[0] for record in caplog.records if record.name.endswith("store")] == warned
 
 
 @pytest.mark.slow

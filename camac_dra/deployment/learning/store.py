@@ -11,7 +11,6 @@ import json
 import logging
 import time
 from collections import Counter
-from collections.abc import Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
@@ -45,6 +44,7 @@ ONLINE_LEARNING_CAVEAT = (
     "the resulting file to the evaluate command as --config."
 )
 _DECISIONS_KEY = "online_decisions"  # in a checkpoint's metrics
+_ABSENT_KEY = "online_absent"  # in a checkpoint's state
 _CHECKPOINTS_KEPT = 2  # so that a save never deletes a checkpoint that is being read
 _SAVE_SECONDS = 30.0  # minimum time between checkpoints; one takes a third of a second for 30 agents
 _log = logging.getLogger(__name__)
@@ -73,6 +73,7 @@ class LearningStore:
             ``folder``. None if there was no such checkpoint.
         is_fresh: True if the agents have never learned online before this deployment.
         problems: how often each error message occurred, for failed updates and failed saves.
+        failed_update: the message of the latest update that raised an error, if any.
     """
 
     def __init__(
@@ -87,7 +88,7 @@ class LearningStore:
 
         If an earlier deployment saved its progress in ``folder``, learning resumes from the latest save.
         Otherwise, it starts from ``checkpoint``, the checkpoint from which ``policy`` was loaded. Agents are
-        matched by name, and a warning names those that were added or removed.
+        matched by name. The state of those that are not deployed is kept until they return.
 
         Raises:
             CheckpointError: the folder is in use or damaged, or the learning saved in it did not start from
@@ -100,6 +101,8 @@ class LearningStore:
         self.folder = folder
         self.resumed_from: Path | None = None
         self.problems: Counter[str] = Counter()
+        self.failed_update: str | None = None
+        self._absent: dict[str, LearnerState] = {}  # of earlier deployments' agents, by name
         names = policy.team.agent_ids
         agents = range(len(names))
         self._team = replace(policy.team, policies=names, assignment=tuple(agents))
@@ -142,21 +145,25 @@ class LearningStore:
         if "online" in stored.state:
             with reporting_corruption(source):
                 self._restore_agents(policy, stored)
-            _warn_of_other_agents(source, stored.team.agent_ids, self._team.agent_ids)
         if latest is not None:
             self._iteration_offset = stored.iteration - int(self._state["steps"].sum())
 
     def _restore_agents(self, policy: JointPolicy, stored: Checkpoint) -> None:
         """Give each agent the state that was saved under its name, if there is one."""
-        saved_rows = {name: row for row, name in enumerate(stored.team.agent_ids)}
+        online = tensors_to_arrays(stored.state["online"])
+        saved = {name: tensors_to_arrays(state) for name, state in stored.state.get(_ABSENT_KEY, {}).items()}
+        for row, name in enumerate(stored.team.agent_ids):
+            saved[name] = {key: values[[row]] for key, values in online.items()}
         names = self._team.agent_ids
-        agents = [agent for agent, name in enumerate(names) if name in saved_rows]
+        if added := [name for name in names if name not in saved]:
+            _log.warning("The agents %s are new, and start from the deployed checkpoint", ", ".join(added))
+        agents = [agent for agent, name in enumerate(names) if name in saved]
+        states = [saved.pop(names[agent]) for agent in agents]
+        self._absent = saved
         if not agents:
             return
-        rows = [saved_rows[names[agent]] for agent in agents]
-        saved = tensors_to_arrays(stored.state["online"])
         learner = make_online_learner(policy, agents, self.settings)  # checks the shapes
-        learner.set_state({name: values[rows] for name, values in saved.items()})
+        learner.set_state({key: np.concatenate([state[key] for state in states]) for key in online})
         for name, values in learner.get_state().items():
             self._state[name][agents] = values
 
@@ -173,6 +180,7 @@ class LearningStore:
         ``agents`` is an array of those agents' indices, with shape (n,).
         """
         if progress.error is not None:
+            self.failed_update = progress.error
             self._record_problem(progress.error)
         if progress.state is None:
             return
@@ -257,7 +265,7 @@ class LearningStore:
         checkpoint = Checkpoint(
             weights=weights,
             optimizers={},
-            state={"online": state, "origin": self._origin},
+            state={"online": state, _ABSENT_KEY: self._absent, "origin": self._origin},
             config=self._config,
             metrics={_DECISIONS_KEY: int(steps.max())},
             team=self._team,
@@ -270,19 +278,3 @@ class LearningStore:
         if problem not in self.problems:
             _log.warning("%s", problem)
         self.problems[problem] += 1
-
-
-def _warn_of_other_agents(source: Path, saved: Sequence[str], deployed: Sequence[str]) -> None:
-    if added := sorted({*deployed} - {*saved}):
-        _log.warning(
-            "%s: has no state for the agents %s, which start from the deployed checkpoint",
-            source,
-            ", ".join(added),
-        )
-    if removed := sorted({*saved} - {*deployed}):
-        _log.warning(
-            "%s: the agents %s are no longer deployed, so later saves omit their state. Copy this folder "
-            "to keep it",
-            source,
-            ", ".join(removed),
-        )
