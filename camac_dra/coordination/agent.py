@@ -186,7 +186,8 @@ class Agent:
             observation: (*shape), matching the environment's observation space.
 
         Raises:
-            AgentError: the observation has the wrong shape or is not finite, or the agent has no model.
+            AgentError: the observation has the wrong shape or is not finite, the agent has no model, or a
+                recurrent policy acts twice in one step of `env`.
         """
         self.update_state(observation)
         self._counts["decisions"] += 1
@@ -198,7 +199,7 @@ class Agent:
             self._episode = self.env.episodes_begun
             policy.reset(name)
         if policy.actors[0].memory_size and not isinstance(self.env, DeployedEnvironment):
-            self._warn_if_env_stands_still()
+            self._check_env_has_stepped()
         return policy.act(self.state, name)
 
     def _current_policy(self) -> Policy:
@@ -211,13 +212,13 @@ class Agent:
             self._wrapped_model = self.model, make_policy(self.model, self.env, self._head_seed)
         return self._wrapped_model[1]
 
-    def _warn_if_env_stands_still(self) -> None:
+    def _check_env_has_stepped(self) -> None:
         now = self.env.episodes_begun, self.env.core.state.time if self.env.running else 0
         if now == self._decided_at:
-            warn_once(
-                "An agent with a recurrent policy acted twice without a step of its env. If that env is a "
-                "copy, as in a Ray actor, the agent keeps its hidden state across episodes. Use "
-                "camac_dra.deployment.deploy_agent, or call agent.env.reset() at the start of each episode"
+            raise AgentError(
+                f"{self.agent_id}: a recurrent policy can act only once per step of the agent's env, which "
+                "tells it when an episode starts. If that env is a copy, as in a Ray actor, use "
+                "camac_dra.deployment.deploy_agent, or call the policy's own act and reset"
             )
         self._decided_at = now
 

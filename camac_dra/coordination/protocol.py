@@ -140,8 +140,8 @@ class Protocol:
             True if the protocol is ready, False if there are no agents.
 
         Raises:
-            ProtocolError: the agents use different environments or buses, an agent appears twice, or the
-                environment's action type is `bids`.
+            ProtocolError: the agents use different environments or buses, an agent appears twice, the
+                strategy is unknown, or the environment's action type is `bids`.
             ConfigurationError: the strategy is `distributed_consensus` and the topology is not connected.
         """
         team = self._team if agents is None else _check_agents(agents)
@@ -174,18 +174,14 @@ class Protocol:
             settings = settings.with_value(
                 "objective", env.core.config.agreement or env.coordination.objective
             )
-        if self.strategy in STRATEGIES:
-            return settings.with_value("protocol", self.strategy)
-        warn_once(f"strategy: {self.strategy!r} is unknown, so coordinate() uses {settings.protocol!r}")
-        return settings
+        strategy = check_one_of("strategy", self.strategy, STRATEGIES, ProtocolError)
+        return settings.with_value("protocol", strategy)
 
     def _cache_key(self, team: list[Agent]) -> tuple[Any, ...]:
         topology = team[0].env.topology
         return team, self.strategy, topology, topology.version
 
     def _warn_of_unused_choices(self, env: Environment) -> None:
-        if reason := env.core.config.describe_unused_mechanism():
-            warn_once(f"environment.mechanism: {reason}. A Protocol takes it as its argument 'resolver'")
         if overridden_methods(env, Environment, ["step", "step_requests"]) == ["step"]:
             warn_once(
                 f"coordinate() advances by step_requests, not by {type(env).__name__}.step. Override both"
@@ -204,7 +200,8 @@ class Protocol:
         if overridden_methods(self, Protocol, ["initiate"]):
             is_ready = self.initiate(agents) if accepts(self.initiate, agents) else self.initiate()
             if is_ready is False:
-                warn_once(f"{type(self).__name__}.initiate returned False, which does not stop coordinate()")
+                self._prepared_for = ()  # so that the next step asks again
+                raise ProtocolError(f"{type(self).__name__}.initiate returned False, so no step was made")
 
     def coordinate(self, agents: Sequence[Agent]) -> dict[str, Any]:
         """Run one coordinated step in the agents' environment, starting a new episode if necessary.
@@ -226,7 +223,7 @@ class Protocol:
             - `faults`: the error for each agent that fell back to its fair share.
 
         Raises:
-            ProtocolError, ConfigurationError: see `initiate`.
+            ProtocolError, ConfigurationError: see `initiate`, an override of which must not return False.
         """
         agents = _check_agents(agents)
         if not agents:
@@ -344,6 +341,8 @@ class Protocol:
         state = env.core.state
         if self._has_resolver:
             return self._resolve_requests(env, intended)
+        if core.config.has_own_resolver and not self._has_objective:
+            return core.agreed(intended[None], by_resolver=True)[0]
         context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)
         return self._agreement(intended[None], context)[0]
 

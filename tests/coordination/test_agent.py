@@ -290,6 +290,16 @@ def test_recurrent_policy_resets_its_hidden_state_each_episode(env, bus):
     assert torch.equal(first, first_again)
 
 
+def test_recurrent_policy_is_refused_on_a_copy_of_the_environment(env, bus):
+    team = PolicyMapping.of(env.core)
+    policy = JointPolicy([make_actor(build_config(None, {"model.recurrent_size": 4}), team)], team)
+    observation = env.reset(seed=0)["agent_0"]
+    agent = Agent("agent_0", env, policy, bus=bus)
+    agent.act(observation)
+    with pytest.raises(AgentError, match=r"only once per step.*deploy_agent"):
+        agent.act(observation)
+
+
 @pytest.mark.parametrize(
     ("override", "expected"),
     [
