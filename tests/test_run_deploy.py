@@ -196,7 +196,7 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
         (["--plant", f"{PLANTS}.unreachable"], r"seed\) raised ConnectionRefusedError: the plant is offline"),
         (
             ["--plant", "ftp://there"],
-            r"--plant: must be an address \(http:\.\.\., .* or the dotted path .*, got 'ftp://there'",
+            r"--plant: must be an address \(http:\.\.\., .* or the dotted path .*, got ftp:",
         ),
         (
             ["--plant", "http://127.0.0.1:9"],

@@ -6,6 +6,7 @@ import json
 import shutil
 from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,7 +14,7 @@ from camac_dra.cli.session import local_path
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import read_checkpoint, write_checkpoint
 from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-from camac_dra.models.run_status import training_status
+from camac_dra.models.run_status import describe_unfit, training_status
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
@@ -111,6 +112,21 @@ def test_initial_agents_are_trained_but_said_to_be_unchanged(run, score, is_best
     assert status.name == "trained"
     assert "the agents of builtin:order_book, unchanged" in caveat
     assert ("No later iteration has scored better" in caveat) == is_best
+
+
+@pytest.mark.parametrize(("part", "reason"), [(FIRST, "its agents are untrained"), ("", "its run diverged")])
+def test_unfit_agents_may_watch_a_real_plant_but_not_control_it(run, part, reason, capsys):
+    set_status(run, Status.DIVERGED)
+    command = ["deploy", "--checkpoint", str(run / part), "--plant", "no.such.plant"]
+    for options, message in (([], reason), (["--shadow"], "--plant: cannot import")):
+        assert main([*command, *options]) == 2
+        assert message in capsys.readouterr().err.partition("error: ")[2]
+
+
+def test_agents_that_start_from_pretrained_weights_are_fit_for_a_real_plant(run):
+    policy = load_policy(run / FIRST)
+    policy.config = SimpleNamespace(model=SimpleNamespace(bidding="forecast"))
+    assert describe_unfit(policy, run / FIRST) is None
 
 
 def results_of(command, run, *options):

@@ -65,8 +65,8 @@ OPTIONS = {
     "--interval": option(
         "SECONDS",
         "Start decisions at least this many seconds apart. For a real plant with agents trained with "
-        "model.bidding=forecast or slack, the default is the step length used in training. For a batch "
-        "scheduler, it is 60, and for a running shop 5. Otherwise, it is 0.",
+        "model.bidding=forecast or slack, it is the step length used in training. For a batch "
+        "scheduler, the default is 60, and for a running shop 5. Otherwise, it is 0.",
         type=float,
         default=0.0,
     ),
@@ -128,6 +128,8 @@ OPTIONS = {
 def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.plants import is_scheduler
 
+    if "?" in (args.plant or ""):  # later errors would quote it
+        raise ConfigurationError("--plant: must not have a query string. To authenticate, set PLANT_TOKEN")
     given = _given_options(args)
     if is_scheduler(args.plant):
         return load_entry_point("deploy_jobs")(args, [*given, *(f"--{name}" for name in overrides)])

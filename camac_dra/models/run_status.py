@@ -15,6 +15,7 @@ from camac_dra.models.checkpoints import (
     FOLDER,
     METRICS,
     best_checkpoint_in,
+    find_checkpoint,
     parse_saved_settings,
     read_config_text,
     read_manifest,
@@ -22,6 +23,7 @@ from camac_dra.models.checkpoints import (
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.schema.algorithms import bidding_spec
 
 PROVENANCE = "provenance.json"  # in a run's folder
 STARTING_WEIGHTS = "starting_weights"  # replaces the name ``trained``
@@ -88,6 +90,17 @@ def training_status(checkpoint: Path) -> TrainingStatus:
     if metrics.get("iterations") and best is not None and best.iteration == 0:
         unchanged += " No later iteration has scored better in validation."
     return TrainingStatus(JointPolicy.name, [unchanged, *caveats])
+
+
+def describe_unfit(policy: JointPolicy, checkpoint: StrPath) -> str | None:
+    """Return why the policy of ``checkpoint`` is unfit for a real system, with a remedy; or else None."""
+    is_pretrained = policy.config is not None and bidding_spec(policy.config.model.bidding).pretrained
+    if policy.name == STARTING_WEIGHTS and not is_pretrained:
+        return "its agents are untrained. Choose a later checkpoint"
+    run = find_run_directory(find_checkpoint(checkpoint, prefer_best=True))
+    if run is not None and _read_record(run / METRICS).get("status") == "diverged":
+        return "its run diverged. Resume that with a lower --model.learning_rate"
+    return None
 
 
 def _unfinished_caveats(run: Path, status: str, iteration: int) -> list[str]:

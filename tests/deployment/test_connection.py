@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from camac_dra.deployment.runtime.connection import describe_plant, open_plant
+from camac_dra.deployment.runtime.deploy import Request, deploy
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.coordination.priced_plants import HOUR, NOON, Service, traced
 from tests.coordination.small_plants import problem, serving
@@ -37,22 +39,28 @@ def test_unusable_price_file_is_rejected(tmp_path: Path, price: str) -> None:
             open_plant(path, section, 0, 0.0, shadow=False, price_file=file)
 
 
-def test_slack_bidding_requires_a_resource_price(tmp_path, monkeypatch) -> None:
+@pytest.mark.parametrize("slack", [False, True])
+def test_a_policy_that_reads_prices_requires_one(tmp_path, monkeypatch, slack) -> None:
     closed = []
     monkeypatch.setattr(Service, "close", lambda plant: closed.append(plant.now))
     with pytest.raises(ConfigurationError, match=r"--plant: reports no price.*--price FILE"):
-        open_plant(OWN, traced(tmp_path, slack=True), 0, 0.0, shadow=False)
+        open_plant(OWN, traced(tmp_path, slack=slack, patience=3), 0, 0.0, shadow=False)
     assert closed == [NOON]
 
 
-@pytest.mark.parametrize(("slack", "baseline", "interval"), [(False, False, 0.0), (True, True, HOUR)])
-def test_missing_price_is_only_a_warning_when_the_price_is_optional(
-    tmp_path, caplog, slack, baseline, interval
-) -> None:
+@pytest.mark.parametrize(("slack", "interval"), [(False, 0.0), (True, HOUR)])
+def test_other_policies_need_no_price(tmp_path, caplog, slack, interval) -> None:
     section = traced(tmp_path, slack=slack, patience=3)
-    assert open_plant(OWN, section, 0, 0.0, shadow=False, baseline=baseline).interval == interval
-    (warning,) = caplog.messages
-    assert "reports no price: add --price FILE" in warning
+    assert open_plant(OWN, section, 0, 0.0, shadow=False, reads_price=False).interval == interval
+    assert not caplog.messages
+
+
+@pytest.mark.slow
+def test_of_the_baselines_only_price_rules_require_a_price(tmp_path) -> None:
+    config = build_config({"environment": traced(tmp_path, patience=3).model_dump(exclude_unset=True)})
+    assert deploy(config, Request(None, "greedy", steps=1, plant=OWN)).finished
+    with pytest.raises(ConfigurationError, match="--plant: reports no price"):
+        deploy(config, Request(None, "price_rank", steps=1, plant=OWN))
 
 
 @pytest.mark.slow
@@ -69,19 +77,18 @@ def test_interval_defaults_to_the_training_step_length_for_slack_bidding(tmp_pat
     )
 
 
-def test_changing_the_decision_interval_logs_a_warning_about_rescaled_deadlines(
-    tmp_path, price, caplog
-) -> None:
-    plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)
+def test_an_interval_that_would_rescale_the_deadlines_is_refused(tmp_path, price) -> None:
+    section = traced(tmp_path, slack=True)
+    with pytest.raises(ConfigurationError, match=r"--interval: .*deadlines would be 0\.25 times as long"):
+        open_plant(OWN, section, 0, 900.0, shadow=False, price_file=price)
+    plant = open_plant(OWN, section, 0, HOUR, shadow=False, price_file=price)
     assert plant.env.dynamics.patience.tolist() == [3, 3]
-    (warning,) = caplog.messages
-    assert "Deadlines are counted in decisions, so they are now 0.25 times as long" in warning
 
 
-def test_missing_trace_warns_that_the_step_length_is_unknown(tmp_path, price, caplog) -> None:
+def test_without_the_trace_the_interval_is_required(tmp_path, price, caplog) -> None:
     section = traced(tmp_path, slack=True, patience=3)
     (tmp_path / "demand.csv").unlink()
+    with pytest.raises(ConfigurationError, match=r"--interval: is required.*demand\.csv"):
+        open_plant(OWN, section, 0, 0.0, shadow=False, price_file=price)
     open_plant(OWN, section, 0, HOUR, shadow=False, price_file=price)
-    (warning,) = caplog.messages
-    assert "demand.csv" in warning
-    assert "set --interval" in warning
+    assert not caplog.messages

@@ -26,21 +26,21 @@ def open_plant(
     *,
     shadow: bool,
     price_file: str | None = None,
-    baseline: bool = False,
+    reads_price: bool = True,
     evict: bool = False,
 ) -> Plant:
     """Return the simulated plant, a built-in real plant, or a user-defined one.
 
     Args:
-        interval: seconds per step. An interval of 0 selects the step length used in training, but only if the
-            agents observe the time left until their deadlines.
+        interval: seconds per step. Agents that observe the time left until their deadlines need the step
+            length used in training, which an interval of 0 selects for them.
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
-        baseline: whether a baseline is deployed instead of trained agents. If a price is needed but the plant
-            reports none, a baseline gets only a warning, whereas trained agents can get an error.
+        reads_price: whether the policy needs a price if the problem has a price trace.
         evict: whether to evict new pods that Kubernetes admits above their quota.
 
     Raises:
-        ConfigurationError: the plant cannot be opened, or its price is wrong or missing.
+        ConfigurationError: the plant cannot be opened, its price is wrong or missing, or ``interval``
+            would change the deadlines.
     """
     if evict:
         _check_eviction(path, shadow)
@@ -58,7 +58,7 @@ def open_plant(
     with ExitStack() as on_error:
         on_error.callback(close_plant, plant, [])
         if isinstance(plant, MeasuredPlant):
-            _connect_price(plant, prices, baseline)
+            _connect_price(plant, prices, reads_price)
             if environment.observes_slack:
                 _match_training_step(plant, interval)
         elif prices is not None:
@@ -103,48 +103,41 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
     return PriceFile(price_file, environment, TrainingClock.of(environment))
 
 
-def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
+def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, reads_price: bool) -> None:
     """Make the plant read its prices from the user's price file, if there is one.
 
-    If there is none and the agents need a price, check that the plant reports its own price.
+    If there is none and the policy needs a price, check that the plant reports its own price.
     """
-    environment = plant.env.config
     if prices is not None:
         plant.set_price_source(prices.read, prices.schedule)
-    elif environment.dynamics.has_price_trace and not plant.reports_price:
-        remedy = 'add --price FILE, or have the plant report one (for HTTP, as "price" in the response)'
-        if environment.observes_slack and not baseline:
-            raise ConfigurationError(
-                f"--plant: reports no price, but these agents were trained to respond to prices; {remedy}"
-            )
-        _log.warning("This problem has a price trace, but the plant reports no price: %s", remedy)
+    elif reads_price and plant.env.config.dynamics.has_price_trace and not plant.reports_price:
+        raise ConfigurationError(
+            "--plant: reports no price, but this policy responds to prices. Add --price FILE, or have the "
+            'plant report one (for HTTP, as "price" in the response)'
+        )
 
 
 def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
-    """Make the plant's steps as long as the steps in training, unless the user has chosen a step length.
+    """Make the plant's steps as long as those in training, or raise `ConfigurationError`.
 
-    ``interval`` is the user's choice in seconds, or 0 if there is none. A choice that differs from the step
-    length in training is kept, but causes a warning.
+    ``interval`` is the user's choice in seconds, or 0 if there is none. It is trusted if the step length in
+    training is unknown.
     """
     training = plant.training_clock
     seconds = max(plant.interval, interval)
     if training.step_seconds is None:
-        if training.error is not None:
-            _log.warning(
-                "The step length and time zone used in training are unknown (%s). Deadlines are counted in "
-                "decisions, so set --interval to the step length used in training",
-                training.error,
+        if training.error is not None and seconds == 0.0:
+            raise ConfigurationError(
+                "--interval: is required, because the step length used in training is unknown "
+                f"({training.error}). Pass that length in seconds"
             )
     elif seconds == 0.0:
         plant.set_interval(training.step_seconds)
     elif not math.isclose(seconds, training.step_seconds):
-        _log.warning(
-            "--interval: a step lasts %g s here, but lasted %g s in training. Deadlines are counted in "
-            "decisions, so they are now %.3g times as long as in training. Omit --interval to keep the "
-            "deadlines used in training",
-            seconds,
-            training.step_seconds,
-            seconds / training.step_seconds,
+        raise ConfigurationError(
+            f"--interval: a step lasts {seconds:g} s here, but lasted {training.step_seconds:g} s in "
+            f"training, so all deadlines would be {seconds / training.step_seconds:.3g} times as long. Use "
+            f"the step length of training, or train on data with steps of {seconds:g} s"
         )
 
 
@@ -155,7 +148,7 @@ def _open_builtin_plant(path: str, environment: EnvironmentConfig, interval: flo
         prefixes = ", ".join(f"{name}:..." for name in (*PLANTS, *SCHEDULER_PREFIXES))
         raise ConfigurationError(
             f"--plant: must be an address ({prefixes}) or the dotted path of a Python function that creates "
-            f"a plant, got {path!r}"
+            f"a plant, got {kind}:"
         )
     if interval == 0.0 and environment.observes_slack:  # the cgroup plant rejects 0
         interval = TrainingClock.of(environment).step_seconds or 0.0

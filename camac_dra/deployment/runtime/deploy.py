@@ -36,8 +36,9 @@ from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.models.acting import JointPolicy, action_mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
-from camac_dra.models.heuristics import make_heuristic
+from camac_dra.models.heuristics import PRICE_HEURISTICS, make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.models.run_status import describe_unfit
 from camac_dra.training.evaluation.cut_off import cut_off_shares
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.own_end import find_cut_off
@@ -46,8 +47,10 @@ from camac_dra.training.online_learning import learns_online, make_online_settin
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned_actor_options
 from camac_dra.utils.errors import (
+    AgentError,
     CamacError,
     CapabilityError,
+    CheckpointError,
     ConfigurationError,
     FleetError,
     OutputError,
@@ -210,7 +213,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
         join_cluster(config, request, stack, say)
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
         stack.callback(plant.close)
-        policy = load_agents(config, request, problem, plant.env)
+        policy = load_agents(config, request, problem, plant.env, is_real=request.plant is not None)
         for note in action_mode_notes(policy.action_mode):
             say(note)
         say(describe_plant(plant, request.plant, options.interval, shadow=False))
@@ -327,7 +330,7 @@ def _connect(
         options.interval,
         shadow=options.shadow,
         price_file=request.price_file,
-        baseline=isinstance(policy, Heuristic),
+        reads_price=not isinstance(policy, Heuristic) or type(policy) in PRICE_HEURISTICS.values(),
         evict=request.evict,
     )
     stack.callback(close_plant, plant, failures)
@@ -369,7 +372,7 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         return NoPolicy()
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
-    policy = load_agents(config, request, _deployed_problem(config))
+    policy = load_agents(config, request, _deployed_problem(config), is_real=request.plant is not None)
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type
@@ -387,11 +390,23 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
 
 
 def load_agents(
-    config: Config, request: Request, problem: EnvironmentConfig, env: ThirdPartyEnvironment | None = None
+    config: Config,
+    request: Request,
+    problem: EnvironmentConfig,
+    env: ThirdPartyEnvironment | None = None,
+    *,
+    is_real: bool,
 ) -> JointPolicy:
-    """Load the request's checkpoint for ``problem``, with its action mode and seed."""
+    """Load the request's checkpoint for ``problem``, with its action mode and seed.
+
+    Raises:
+        CheckpointError: untrained agents, or those of a diverged run, would control a plant that ``is_real``.
+    """
     assert request.checkpoint is not None
     policy = load_policy_for(request.checkpoint, problem, trust=request.trust or config, env=env)
+    if is_real and not request.options.shadow and (reason := describe_unfit(policy, request.checkpoint)):
+        trial = "add --shadow" if env is None else "omit --plant"
+        raise CheckpointError(f"--checkpoint: must not control a real plant, because {reason}, or {trial}")
     policy.action_mode = request.action_mode or policy.action_mode
     policy.seed(_get_seed(config, request))
     return policy
@@ -434,6 +449,8 @@ def _keep_history(plant: MeasuredPlant, request: Request, log: Path) -> None:
 
 
 def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
+    if store.failed_update is not None:
+        failures.append(AgentError(f"--learn: {store.failed_update}"))
     try:
         store.close()
     except OutputError as error:

@@ -104,6 +104,10 @@ class Deployment(DecisionLoop[Summary]):
         self.plant = plant
         if options.shadow and type(plant).watch is Plant.watch:
             plant.watch()  # raises an error that names the missing method
+        if coordination.protocol != "none" and plant.env.config.has_own_resolver:
+            # The resolver needs every request, so the plant runs it in this process.
+            coordination = coordination.with_value("protocol", "centralized")
+            plant.env.agreement = OBJECTIVES[coordination.objective]
         # The coordinator runs in this process, which receives all answers, so it needs no extra messages.
         bids = plant.env.config.action_type == "bids"
         self._central = coordination.protocol == "centralized" or (bids and coordination.protocol == "none")
@@ -203,6 +207,7 @@ class Deployment(DecisionLoop[Summary]):
             self._clearing_prices = None
         self.on_effect(outcome)
         duration = time.monotonic() - started
+        over_capacity |= outcome.over_capacity
         metrics = self.telemetry.add(decision, grants, outcome, latency, duration, over_capacity, shadow_gain)
         self._report_metrics(state.step, metrics)
         return outcome
@@ -263,10 +268,8 @@ class Deployment(DecisionLoop[Summary]):
 
     def summary(self) -> Summary:
         """Return a summary of all decisions so far."""
-        seconds = time.monotonic() - self._started
-        fleet = self.fleet
         shortfalls = [] if self._shortfalls is None else self._shortfalls.worst()
-        return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), shortfalls)
+        return self.telemetry.summary(*self._runtime_totals(), shortfalls)
 
     def _call(self, function: Callable[[], Result], kind: type[Result]) -> Result:
         """Call the plant with retries, and check that the result is an instance of ``kind``."""
@@ -281,8 +284,9 @@ class Deployment(DecisionLoop[Summary]):
         """
         env = self.plant.env
         if self._baseline is not None:
-            agreed = env.agreed(self._baseline_requests(self._baseline, state))[0]
-            requests = np.minimum(agreed, state.askable)
+            intended = self._baseline_requests(self._baseline, state)
+            agreed = intended if env.agrees_by_resolver else env.agreed(intended)
+            requests = np.minimum(agreed[0], state.askable)
             return Decision(requests, sources=np.where(state.present, BASELINE, ABSENT))
         if not state.price_known and (hide_price := observer_spec(env.config.observation_type).hide_price):
             state = replace(
@@ -328,6 +332,8 @@ class Deployment(DecisionLoop[Summary]):
 
         If the agents bid in a market, ``requests`` holds their bids (N, P, R) at P prices.
         """
+        if self.plant.env.agrees_by_resolver:
+            return requests  # `Plant.allocate` divides them
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._num_price_levels is None:

@@ -255,10 +255,6 @@ class Fleet:
             return None
         return status
 
-    def host(self, index: int) -> str:
-        """Return the name of the node that a process runs on."""
-        return self._placement.host(index)
-
     def kill(self, index: int) -> None:
         """Kill an agent process to simulate a crash, without waiting for its exit.
 

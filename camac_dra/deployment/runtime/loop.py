@@ -232,6 +232,10 @@ class DecisionLoop(ABC, Generic[SummaryType]):
                 _log.error("An agent failed: %s", f"{failure.summary}\n{failure.traceback}".strip())
             self.fleet.problems[self._failures[kind]] += failure.count
 
+    def _runtime_totals(self) -> tuple[float, int, list[float], dict[str, Any]]:
+        """Return the seconds so far, the processes' deaths and recovery times, and the bus's statistics."""
+        return time.monotonic() - self._started, self.fleet.deaths, self.fleet.recoveries, self.bus.stats()
+
     def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:
         """Report a decision's metrics, together with those of the processes, the bus and online learning."""
         if self._report is None:

@@ -145,7 +145,7 @@ class Deployed:
         else:
             answer = f"The shop {self.schedule.shop.name} {self.schedule.headline()}."
             sections = [PageSection("The schedule", gantt=gantt_chart({"deployed": self.schedule}))]
-        facts.append((f"{summary.over_capacity}", "decisions had grants above the capacity"))
+        facts.append((f"{summary.over_capacity}", "decisions left the plant above its capacity"))
         sections.append(PageSection("All metrics", table=self.metrics_table()))
         finding = Finding(self._subject(title), [answer], lead, self._cautions("requests"), facts, sections)
         return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)

@@ -18,24 +18,24 @@ _COSTS = ("learned_messages", "learned_bytes", "missed_messages")
 
 @dataclass(frozen=True)
 class RuntimeSummary:
-    """The fields of a `Summary` that do not depend on the problem."""
+    """The aggregate metrics that every deployment has. Times are in seconds."""
 
     decisions: int
     seconds: float
-    latency_p50: float
+    latency_p50: float  # from the observation to the decision, over the last 100,000 decisions
     latency_p99: float
-    longest_step: float
-    fallbacks: dict[str, int]
-    late_decisions: int
-    learned_messages: float
-    learned_bytes: float
-    missed_messages: float
+    longest_step: float  # from one decision to the next, including the plant's own time
+    fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
+    late_decisions: int  # decisions in which an answer came too late
+    learned_messages: float  # per decision, counted once per receiving agent
+    learned_bytes: float  # per decision
+    missed_messages: float  # learned messages per decision that did not arrive in time
     deaths: int
     restarts: int
-    recovery_p50: float
+    recovery_p50: float  # from process loss to recovery; 0 without any recovery
     recovery_p99: float
-    bus: dict[str, Any]
-    episodes: list[dict[str, float]]
+    bus: dict[str, Any]  # statistics of the message bus
+    episodes: list[dict[str, float]]  # metrics of finished episodes, if the plant has episodes
 
 
 class RuntimeTelemetry:
@@ -103,8 +103,8 @@ class RuntimeTelemetry:
         )
 
 
-def runtime_lines(summary: Any, results: Mapping[str, str]) -> dict[str, str]:
-    """Return the lines about a `RuntimeSummary` or `Summary` by label, around the problem's ``results``."""
+def runtime_lines(summary: RuntimeSummary, results: Mapping[str, str]) -> dict[str, str]:
+    """Return a summary's lines by label, around the problem's ``results``."""
     fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
     recovery = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
     lines = {
@@ -121,8 +121,8 @@ def runtime_lines(summary: Any, results: Mapping[str, str]) -> dict[str, str]:
     return lines
 
 
-def format_traffic(summary: Any) -> str:
-    """Return the learned messages of a `RuntimeSummary` or `Summary` as a phrase."""
+def format_traffic(summary: RuntimeSummary) -> str:
+    """Return a summary's learned messages as a phrase."""
     return (
         f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
         f"{summary.missed_messages:.2f} late or lost"

@@ -12,7 +12,7 @@ import numpy as np
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime.decision import Decision
 from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, Shortfall
-from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry, runtime_lines
+from camac_dra.deployment.runtime.runtime_telemetry import RuntimeSummary, RuntimeTelemetry, runtime_lines
 from camac_dra.environment.rewards.metrics import jain_index
 
 _RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in an emptied queue
@@ -30,39 +30,23 @@ class MessageCounts:
 
 
 @dataclass(frozen=True)
-class Summary:
-    """Aggregate metrics of a deployment. Times are in seconds."""
+class Summary(RuntimeSummary):
+    """Aggregate metrics of a deployment on the allocation problem."""
 
     shadow: bool  # whether the agents' decisions were only recorded, not applied
-    decisions: int
-    seconds: float
-    latency_p50: float  # from the observation to the allocation, over the last 100,000 decisions
-    latency_p99: float
-    longest_step: float  # from one decision to the next, including the plant's own time
     reward: float  # sum over agents and decisions
     jain: float  # Jain's index of the agents' service ratios over the whole deployment
     conflict_rate: float  # share of decisions in which requests exceeded the capacity
-    over_capacity: int  # decisions whose grants exceeded a capacity: must be 0
-    fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
+    over_capacity: int  # decisions whose grants, or the pods then running, exceeded a capacity
     rounds: float  # per decision
     messages: float  # agreement protocol messages per decision
     message_bytes: float  # per decision
-    learned_messages: float  # per decision, counted once per receiving agent
-    learned_bytes: float  # per decision
-    missed_messages: float  # learned messages per decision that did not arrive in time
-    deaths: int
-    restarts: int
-    recovery_p50: float  # from process loss to recovery; 0 without any recovery
-    recovery_p99: float
     granted: dict[str, float]  # units of each resource per decision, as the agents decided
     applied: dict[str, float]  # as applied by the plant; differs from ``granted`` only in shadow mode
     granted_to: dict[str, dict[str, float]]  # by resource and agent, as the agents decided
     applied_to: dict[str, dict[str, float]]  # by resource and agent, as applied by the plant
     waiting: dict[str, dict[str, float]]  # unserved demand after a decision, by resource and agent
     shadow_gain: float  # mean one-step reward gain had the agents' grants been applied
-    bus: dict[str, Any]  # statistics of the message bus
-    episodes: list[dict[str, float]]  # metrics of finished episodes; empty on a real plant
-    late_decisions: int  # decisions in which an answer came too late
     got_least: Sequence[Shortfall]
     on_time: float | None = None  # share of served or overdue work that was on time; None: no deadlines
     requested_by: dict[str, dict[str, float]] | None = None  # like ``granted_to``; None with plain queues

@@ -217,6 +217,24 @@ def test_a_machine_that_never_becomes_free_is_named_and_avoided(blocker, caplog)
     assert sum(message.startswith("Machine 'saw'") for message in caplog.messages) == 1
 
 
+@pytest.mark.parametrize(("left", "is_named"), [(900, False), (99_999, True), (1e9, True)])
+def test_a_machine_with_a_huge_time_left_is_named(left, is_named):
+    shop = StuckShop(lambda now: [row("X", time=left - now, running=True), row("A", time=30)])
+    assert ("machine 'saw' reports an implausible time left" in run(shop, 2)) == is_named
+
+
+def test_a_huge_time_left_does_not_reach_the_bidders():
+    def features(left):
+        seen = []
+        rows = [row("X", "oven", left, running=True), row("X", step=20), *A_BEFORE_B]
+        with loop(StuckShop(rows)) as deployment:
+            deployment._choose = lambda _, auction: seen.append(auction.features()) or 0
+            deployment.step()
+        return seen[0].tolist()
+
+    assert features(1e9) == features(0) != features(7)
+
+
 # Odd rows
 
 GOOD = [row("G1", "drill"), row("G2", "oven", running=True), row("G3", "drill")]
@@ -375,6 +393,10 @@ def test_the_exit_code_is_1_if_no_start_was_accepted(tmp_path, capsys):
         (StuckShop([row("A")], rejected="A"), "accepted none"),  # although it accepts the empty messages
         (StuckShop(lambda now: [row("A", time=-now)]), "none of the shop's orders could be read"),
         (ScriptedShop(document(), document(), *[{}] * 9), "none of the shop's orders could be read"),
+        (StuckShop([row("A")]), "never made one"),
+        (StuckShop([row("A")], tick=0), "never made one"),
+        (StuckShop(lambda now: [row("A"), row("B", "mill", running=now > 4)]), None),
+        (StuckShop(lambda now: [row("A"), *[row("B", "mill")] * (now < 2)]), None),
         (StuckShop([]), None),
     ],
 )

@@ -217,7 +217,7 @@ def _load_rule(name: str, config: Config) -> Rule:
 
 def _load_bidders(config: Config, request: Request, say: Callable[[str], None]) -> JointPolicy:
     problem = config.environment
-    policy = load_agents(config, request, problem)
+    policy = load_agents(config, request, problem, is_real=True)
     assert policy.team is not None
     is_shared = len(policy.actors) == 1 and not policy.team.num_ids
     is_plain = policy.audience == "nobody" and not policy.actors[0].memory_size

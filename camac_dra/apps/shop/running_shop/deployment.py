@@ -169,11 +169,8 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
 
     def summary(self) -> ShopSummary:
         """Return a summary of all decisions so far."""
-        seconds = time.monotonic() - self._started
-        fleet = self.fleet
-        runtime = self._telemetry.runtime_summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats())
         return ShopSummary(
-            **vars(runtime),
+            **vars(self._telemetry.runtime_summary(*self._runtime_totals())),
             shadow=self.options.shadow,
             starts=self._totals["starts"],
             auctions=self._totals["auctions"],
@@ -187,11 +184,13 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         )
 
     def check_success(self) -> None:
-        """Raise `PlantError` if the orders were never readable, or if starts were sent and none accepted."""
+        """Raise `PlantError` if the orders were never readable, or if starts were sent and none was made."""
         if not self._totals["readable"] and (self._is_malformed or self._open_orders):
             raise PlantError("none of the shop's orders could be read")
         if self._totals["starts"] and not self._totals["accepted"] and not self.options.shadow:
             raise PlantError(f"the shop accepted none of the {self._totals['starts']:,} advised starts")
+        if self._watch.ignores_advice:
+            raise PlantError("the shop acknowledged the advised starts, but never made one")
 
     def _warn(self, faults: dict[str, str]) -> None:
         """Warn of each new subject, and now and then of those that last or recur."""

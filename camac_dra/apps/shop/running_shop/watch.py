@@ -8,7 +8,10 @@ from __future__ import annotations
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection
+from dataclasses import replace
 from itertools import compress
+
+import numpy as np
 
 from camac_dra.apps.shop.running_shop.dispatcher import endless_wait, restricted
 from camac_dra.apps.shop.running_shop.odd_rows import PartialState
@@ -16,6 +19,7 @@ from camac_dra.apps.shop.running_shop.state import Operation, ShopState
 from camac_dra.utils.schema.base import shown
 
 _ALLOWANCE = 1.5  # times the time first reported, until an operation or a stop is late
+_MAX_TIME_LEFT = 100.0  # times the longest operation that has waited; more is taken for a placeholder
 # All of these count decisions.
 MAX_MISSES = 4  # of one start, before it is set aside
 UNCHANGED_PER_MISS = 5  # an unchanged state may be an old one, so it is weaker evidence
@@ -37,6 +41,9 @@ class Watch:
         self._clock = 0.0  # working time since the first state
         self._unchanged = self._idle = 0  # decisions in a row
         self._advised: set[Operation] = set()  # in the last decision
+        self._unconfirmed: set[Operation] | None = set()  # all advised starts, until one of them is made
+        self._unconfirmed_states = 0
+        self._longest = 0.0  # of the operations that have waited
         self._misses: Counter[Operation] = Counter()  # in decisions on an unchanged state
         self._last_pause: dict[Operation, int] = {}
         self._pause_left: Counter[Operation] = Counter()
@@ -45,10 +52,16 @@ class Watch:
         self._deadlines: dict[tuple[str, str], tuple[float, int]] = {}
         self._queues: dict[str, list[str]] = {}  # the orders that wait for a machine that is out of use
 
+    @property
+    def ignores_advice(self) -> bool:
+        """Whether the shop has had time to make an advised start, and has never made one."""
+        return self._unconfirmed is not None and self._unconfirmed_states >= MAX_MISSES
+
     def review(self, partial: PartialState) -> ShopState:
         """Take the next state, and return the part of it that can be dispatched."""
-        state = partial.state
         self.faults = {subject: f"is set aside: {reason}" for subject, reason in partial.reasons.items()}
+        state = self._without_huge_times(partial.state)
+        self._confirm_starts(partial)
         self._follow_clock(state)
         self._state = state
         hidden = self._find_hidden(partial)
@@ -68,6 +81,8 @@ class Watch:
         """Take the starts that reached the shop, whether it accepted or rejected them."""
         self._advised = {start.names() for start in starts}
         self._ends |= {start: self._clock + self._state.times[start] for start in self._advised}
+        if self._unconfirmed is not None:
+            self._unconfirmed |= self._advised
 
     def holdups(self) -> list[str]:
         """Name all that is set aside or at a standstill, the starts not made, and the orders that wait."""
@@ -79,6 +94,26 @@ class Watch:
             for machine, orders in self._queues.items()
         ]
         return [*(f"{subject} {fault}" for subject, fault in self.faults.items()), *missed, *queues]
+
+    def _without_huge_times(self, state: ShopState) -> ShopState:
+        """Treat a running operation with an implausible time left as overdue, and name its machine."""
+        if (shop := state.shop) is None:
+            return state
+        running = np.zeros(len(shop.time), bool) if shop.running is None else shop.running
+        self._longest = shop.time[~running].max(initial=self._longest)
+        is_huge = running & (shop.time > _MAX_TIME_LEFT * (self._longest or math.inf))
+        for each in compress(state.names, is_huge):
+            self.faults[f"machine {shown(each.machine)}"] = "reports an implausible time left"
+        return replace(state, shop=replace(shop, time=shop.time * ~is_huge)) if is_huge.any() else state
+
+    def _confirm_starts(self, partial: PartialState) -> None:
+        """Look for an advised start that is running, or has left the state."""
+        if not self._unconfirmed:
+            return
+        self._unconfirmed_states += 1
+        unstarted = partial.state.times.keys() - partial.state.running
+        if any(start.order not in partial.orders for start in self._unconfirmed - unstarted):
+            self._unconfirmed = None
 
     def _follow_clock(self, state: ShopState) -> None:
         last = self._state
