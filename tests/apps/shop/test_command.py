@@ -10,6 +10,8 @@ import pytest
 
 from camac_dra.apps.shop.scheduling import Plan, schedule_orders
 from camac_dra.run import main
+from camac_dra.training.evaluation.allocation.schedules import check_schedule_path, gantt_chart
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.shop import Schedule, Shop
 from tests.recipes import Recipe
 from tests.test_job_shop import command
@@ -71,6 +73,25 @@ def test_bad_options_write_nothing(words, message, capsys):
     assert main(["schedule", "orders.csv", *words.split()]) == 2
     assert message in capsys.readouterr().err
     assert [(file.name, file.read_text()) for file in Path().iterdir()] == [("orders.csv", ORDERS)]
+
+
+def test_only_a_plans_page_is_replaced(capsys):
+    words = ["schedule", "orders.csv", "--output", "plan.csv", "--effort", "0"]
+    Path("plan.html").write_text("<h1>Holiday plan</h1>")
+    assert main(words) == 2
+    assert "would replace plan.html, an unrelated file" in capsys.readouterr().err
+    assert (Path("plan.html").read_text(), Path("plan.csv").exists()) == ("<h1>Holiday plan</h1>", False)
+    Path("plan.html").unlink()
+    assert [main(words), main(words)] == [0, 0]
+
+
+def test_only_a_gantt_chart_is_replaced():
+    shop = Shop("shop", ("a",), ("saw",), np.zeros(1, int), np.zeros(1, int), np.ones(1))
+    Path("plan.svg").write_text(gantt_chart({"edd": Schedule(shop, np.array([[0.0, 1.0]]))}).svg(), "utf-8")
+    check_schedule_path("plan.csv")
+    Path("plan.svg").write_text("<svg/>")
+    with pytest.raises(ConfigurationError, match=r"would replace plan\.svg"):
+        check_schedule_path("plan.csv")
 
 
 def test_the_manuals_examples_run():

@@ -127,7 +127,8 @@ class Plan:
         Names are quoted, and get a leading apostrophe if a spreadsheet would evaluate them as a formula.
 
         Raises:
-            ConfigurationError: ``path`` does not end in ``.csv``, or is the file of the orders.
+            ConfigurationError: ``path`` does not end in ``.csv``, or is the file of the orders, or the page
+                would replace an unrelated file.
             OutputError: a file cannot be written.
         """
         check_schedule_path(path, self.inputs, option="path", chart=PAGE_SUFFIX)

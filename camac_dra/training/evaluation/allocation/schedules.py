@@ -15,6 +15,8 @@ from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.shop import Schedule
 
 _COLUMNS = ("policy", "instance", "order", "step", "machine", "start", "end")
+# By suffix, the markup that tells a chart of any release from an unrelated file.
+_CHART_MARKUP = {".svg": b'<svg class="gantt"', ".html": b'aria-label="Gantt chart"><div class="plan"'}
 
 
 def gantt_chart(schedules: Mapping[str, Schedule]) -> Gantt:
@@ -33,7 +35,8 @@ def check_schedule_path(
     """Check that a table and its ``chart``, a suffix, can be written, without leaving anything behind.
 
     Raises:
-        ConfigurationError: ``path`` does not end in ``.csv``, or one of ``inputs`` would be overwritten.
+        ConfigurationError: ``path`` does not end in ``.csv``, or one of ``inputs`` would be overwritten,
+            or the chart would replace an unrelated file.
         OutputError: ``path`` or the chart's path is a folder, or is not writable.
     """
     if not os.fspath(path).lower().endswith(".csv"):
@@ -46,6 +49,13 @@ def check_schedule_path(
             _check_writable(target)
         except OutputError as error:
             raise OutputError(f"{option}: {error}") from error
+    picture = Path(path).with_suffix(chart)
+    with output_errors(picture):
+        is_unrelated = picture.is_file() and _CHART_MARKUP[chart] not in picture.read_bytes()
+    if is_unrelated:
+        raise ConfigurationError(
+            f"{option}: the Gantt chart would replace {picture}, an unrelated file. Choose another name"
+        )
 
 
 def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], chart: Gantt) -> Path:
