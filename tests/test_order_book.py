@@ -89,7 +89,7 @@ def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folde
 @pytest.mark.parametrize(("leads", "lacks_data"), [([-9.0, 0.0], True), ([0.5, 0.51], False)])
 def test_a_wide_tie_is_inconclusive_even_with_nothing_to_gain(leads, lacks_data):
     verdict = TardinessVerdict.of("trained", "search", np.array(leads), "shop", optimum=1.0)
-    tie = replace(verdict, outcome="tie", punctual_rule="edd")
+    tie = replace(verdict, measured="tie", punctual_rule="edd")
     assert ("too little test data" in tie.text()) == lacks_data
 
 

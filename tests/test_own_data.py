@@ -14,6 +14,7 @@ from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.run import main
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.studies.benchmark import grid
 from camac_dra.utils.config.config_loader import build_config
@@ -60,7 +61,9 @@ def test_own_orders_in_manufacturing(run):
     )
     assert rows["mwkr"]["makespan"] == 12 + 30
     assert "held-out" not in screen
-    assert re.search(r"Verdict: a \w+ \w+ \w+ on training data.*Not held out.*replay 1 instance", screen)
+    assert re.search(
+        r"Verdict: undecided against \w+ on training data.*Not held out.*replay 1 instance", screen
+    )
     assert stored["held_out"] is stored["verdict"]["held_out"] is False
     assert (stored["verdict"]["num_samples"], stored["verdict"]["interval"]) == (1, None)
     report = Path("runs/NAME/report.html").read_text("utf-8")
@@ -159,10 +162,13 @@ def test_the_gap_is_measured_from_the_best_known_makespan(caplog):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("second_start", "warns"), [(0, False), (2, True)])
-def test_an_optimal_start_that_a_rule_beats_is_reported(caplog, second_start, warns):
-    play_orders(f"order,machine,time,optimal_start\na,saw,2,0\nb,mill,2,{second_start}\n")
-    assert ("is not optimal" in caplog.text) == warns
+@pytest.mark.parametrize(("second_start", "share"), [(0, 1.0), (2, None)])
+def test_an_optimal_start_that_a_rule_beats_gives_no_shares(second_start, share):
+    Path("orders.csv").write_text(f"order,machine,time,optimal_start\na,saw,2,0\nb,mill,2,{second_start}\n")
+    config = with_data(build_config("manufacturing"), "orders.csv", {}, trains=True)
+    result = evaluate_against_baselines(make_heuristic("spt", config), config, ["fifo"])
+    assert result.rows["spt"].share_of_oracle == share
+    assert ("No optimum: spt beats the plan" in result.caption()) == (share is None)
 
 
 @pytest.mark.slow

@@ -245,15 +245,15 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
 def test_table_reports_whether_the_trained_policy_beats_the_best_rule(
     trained: float, rule: float, sentences: list[str]
 ) -> None:
-    reference = Reference(optimum=np.ones(1))
-    result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)
+    reference = Reference(optimum=np.ones(2))
+    result = evaluate(HEURISTICS["greedy"](), problem(), 2, SEED)
 
     def earning(name: str, share: float) -> Any:
-        return replace(result, name=name, episodes={**result.episodes, "efficiency": np.array([share])})
+        return replace(result, name=name, episodes={**result.episodes, "efficiency": np.full(2, share)})
 
     runs = [earning("trained", trained), earning("greedy", rule)]
     rows = {run.name: summarise([run], reference) for run in runs}
-    comparison = Comparison(rows, reference, 1, SEED)
+    comparison = Comparison(rows, reference, 2, SEED)
     text = " ".join(printed(comparison).split())
     assert all(sentence in text for sentence in sentences)
     assert ("--policy greedy" in render_as_text(comparison.table())) is (len(sentences) > 1)

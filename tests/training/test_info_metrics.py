@@ -117,36 +117,39 @@ def test_a_common_value_takes_precedence(common, reduction):
     assert reduced(reduction, {"a": {"x": 100}, **common}, common) == 10
 
 
-def test_a_total_without_values_is_zero(caplog):
+def test_a_total_without_values_is_zero():
     assert reduced("total", {"a": {}}) == 0
-    assert "had 'x' in its infos, so its total is 0" in caplog.text
 
 
 def compared(reduction, **revenues):
-    """Return the comparison of one episode per policy, given the revenue of each agent that reports one."""
+    """Return the comparison of two like episodes per policy, given the revenue of each reporting agent."""
     rows = []
     for name, by_agent in revenues.items():
         metrics = InfoMetrics({"x": reduction}, "ab", 1)
         metrics.add(0, {agent: {"x": value} for agent, value in zip("ab", by_agent, strict=False)})
         metrics.finish(0)
-        rows.append(
-            EpisodeReturns(name, ["a", "b"], np.ones((1, 2)), np.ones(1), {"x": metrics.by_agent[:, 0]})
-        )
-    return ForeignComparison(rows, 1, 0, score_metric=ScoreMetric("x", "max"))
+        values = {"x": metrics.by_agent[[0, 0], 0]}
+        rows.append(EpisodeReturns(name, ["a", "b"], np.ones((2, 2)), np.ones(2), values, 0, metrics.seen))
+    return ForeignComparison(rows, 2, 0, score_metric=ScoreMetric("x", "max"))
 
 
-def test_a_total_ranks_changing_teams_and_a_mean_over_them_gets_a_caveat():
-    total, mean = (compared(each, trained=[1], one=[3], both=[3, 2]) for each in ("total", "sum"))
-    assert (total.verdict.baseline, total.verdict.lead, total.caveats()) == ("both", -4, [])
-    assert mean.verdict.baseline == "one"
-    assert "x is a mean over the 1 to 2 agents that report it" in mean.caption()
-    assert compared("sum", trained=[1, 1], both=[3, 2]).caveats() == []
+def test_a_total_ranks_changing_teams_and_a_mean_over_them_does_not():
+    total, mean = (compared(each, trained=[1], one=[3], both=[3, 2]).verdict for each in ("total", "sum"))
+    assert (total.baseline, total.lead, total.outcome) == ("both", -4, "loss")
+    assert mean.outcome == "undecided"
+    assert "x is a mean over the 1 to 2 agents that report it" in mean.text()
+    assert compared("sum", trained=[1, 1], both=[3, 2]).verdict.outcome == "loss"
 
 
-def test_equal_scores_for_all_policies_get_a_caveat():
-    (caveat,) = compared("sum", trained=[0], random=[0], rule=[0]).caveats()
-    assert "vector_index, which starts at 500" in caveat
-    assert compared("sum", trained=[0], random=[0], rule=[1]).caveats() == []
+def test_equal_scores_for_all_policies_decide_nothing():
+    (reason,) = compared("sum", trained=[0], random=[0], rule=[0]).verdict.undecided_because
+    assert "vector_index, which starts at 500" in reason
+    assert compared("sum", trained=[0], random=[0], rule=[1]).verdict.outcome == "loss"
+
+
+def test_a_total_that_no_policy_reports_is_named():
+    assert "No test episode has 'x'" in compared("total", trained=[], random=[]).caption()
+    assert compared("total", trained=[], random=[1]).caveats() == []
 
 
 def test_a_total_cannot_decide_a_competitive_game():

@@ -14,7 +14,8 @@ from camac_dra.run import main
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party import repeats
-from camac_dra.training.evaluation.third_party.repeats import audit_test, warn_of_repeats
+from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.evaluation.third_party.repeats import audit_test, check_repeats
 from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -133,7 +134,7 @@ def test_unfit_options_are_refused_before_training(purpose, options, problem):
 
 @pytest.mark.parametrize("options", [{}, {"quiet": STEPS - 1}, {"order": "instance"}])
 def test_episodes_that_differ_at_any_step_raise_no_alarm(options, warnings):
-    warn_of_repeats(build_config(settings(**options)))
+    check_repeats(build_config(settings(**options)))
     assert [*warnings, *audit(**options).caveats(trained=True)] == []
 
 
@@ -142,7 +143,7 @@ def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps
     check_training_setup(config)  # measures the spaces
     monkeypatch.setattr(repeats, "_starts", {})
     Days.built = Days.steps = 0
-    warn_of_repeats(config)
+    check_repeats(config)
     audit_test(config, config)
     assert Days.built <= 6
     assert Days.steps < config.training.evaluation_episodes * STEPS
@@ -151,15 +152,21 @@ def test_a_simulator_that_follows_its_seed_is_checked_in_few_instances_and_steps
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{"order": "reset"}, {"order": "reset", "quiet": 10}, {"count": 1}])
 def test_copies_that_ignore_their_seeds_are_reported(options, warnings):
-    warn_of_repeats(build_config(settings(**options)))
-    copies, validation = warnings
+    check_repeats(build_config(settings(**options)))
+    (copies,) = warnings
     assert "parallel instances" in copies
     assert "seed passed to reset()" in copies
-    assert "6 validation episodes are all the same episode" in validation
+
+
+def test_validation_plays_different_days_of_a_sequence():
+    config = build_config(settings(order="reset", validation=starting(100)))
+    task = task_for(config).variant(config.for_validation())
+    means = task._plan_metrics(RandomPolicy(), 6, 1, None, isolated=False)()
+    assert means["info/day"] == 102.5
 
 
 def test_workers_with_one_environment_each_are_compared(warnings):
-    warn_of_repeats(build_config(settings(order="reset"), {"training.num_workers": 4}))
+    check_repeats(build_config(settings(order="reset"), {"training.num_workers": 4}))
     assert "parallel instances" in warnings[0]
 
 
@@ -170,19 +177,22 @@ def test_a_game_with_one_opening_position_is_not_reported(warnings):
 
 
 def test_copies_that_agree_by_chance_are_not_reported(warnings):
-    warn_of_repeats(build_config(settings(2)))
+    check_repeats(build_config(settings(2)))
     assert warnings == []
 
 
-@pytest.mark.parametrize(("first", "is_reported"), [(1, True), (3, False)])
-def test_validation_days_are_compared_with_training_days(first, is_reported, warnings):
-    warn_of_repeats(build_config(settings(3, starting(first))))
-    assert any("training episodes too" in warning for warning in warnings) == is_reported
+def test_validation_options_that_select_training_days_are_refused():
+    with pytest.raises(
+        ConfigurationError, match=r"^environment.validation_options: .* training episodes too"
+    ):
+        check_repeats(build_config(settings(3, starting(1))))
 
 
-def test_validation_on_training_days_is_reported_if_only_the_test_has_others(warnings):
-    warn_of_repeats(build_config(settings(3, test=starting(3))))
-    assert [warning.partition(":")[0] for warning in warnings] == ["environment.validation_options"]
+@pytest.mark.parametrize(
+    "chosen", [settings(3, starting(3)), settings(3, test=starting(3)), settings(1, {"source": "same"})]
+)
+def test_other_days_and_validation_on_the_only_data_are_accepted(chosen):
+    check_repeats(build_config(chosen))
 
 
 @pytest.mark.parametrize(("first", "expected"), [(0, 6), (8, 2), (10, None)])
@@ -210,5 +220,6 @@ def test_replays_of_one_episode_give_no_interval(options):
     comparison = ForeignComparison(rows, 6, 0)
     assert comparison.verdict.interval == (1.0, 1.0)
     audited = replace(comparison, audit=audit(test=starting(100), **options))
-    assert (audited.verdict.interval, audited.verdict.beats_all) == (None, False)
+    assert (audited.verdict.interval, audited.verdict.outcome) == (None, "undecided")
+    assert audited.cells()[1][0][1] == "2"
     assert "all the same episode" in audited.caption()

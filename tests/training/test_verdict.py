@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from html import unescape
 from pathlib import Path
 from typing import Any
@@ -57,6 +58,28 @@ def test_lead_counts_only_beyond_chance_and_half_a_point(leads: list[float], out
     assert verdict.to_dict()["deploy_command"] == (None if outcome == "win" else command)
 
 
+@pytest.mark.parametrize(
+    ("leads", "limits", "outcome", "reason"),
+    [
+        ([10], {}, "undecided", "A single week"),
+        ([-10], {}, "undecided", "A single week"),
+        ([9, 10, 11], {"held_out": False}, "undecided", "not trained on"),
+        ([9, 10, 11], {"held_out": None}, "undecided", "not trained on"),
+        ([9, 10, 11], {"timed_out": ("search",)}, "undecided", "search ran out of time"),
+        ([-9, -10, -11], {"held_out": False, "timed_out": ("search",)}, "loss", ""),
+    ],
+)
+def test_missing_evidence_leaves_the_verdict_undecided(
+    leads: list[float], limits: dict[str, Any], outcome: str, reason: str
+) -> None:
+    verdict = replace(decide(leads), **limits)
+    stored = verdict.to_dict()
+    assert stored["outcome"] == outcome
+    assert reason in " ".join(stored["undecided_because"])
+    assert reason in verdict.text()
+    assert (stored["deploy_command"] is None) == (leads[0] > 0)
+
+
 def test_text_gives_the_lead_and_its_interval_in_points() -> None:
     assert decide([2, 10, 18]).text() == (  # the margin is 4.303 * 4 / sqrt(3)
         "Verdict: a tie with rule. The lead is +5.0 points (95 % interval from 3 weeks: -4.9 to +14.9). "
@@ -88,7 +111,7 @@ def test_samples_cover_a_day_and_the_deadline(
 
 
 @pytest.mark.slow
-def test_win_does_not_cover_a_planner_that_ran_out_of_time(
+def test_there_is_no_win_without_a_planner_that_ran_out_of_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def give_up(*_: object) -> None:
@@ -106,8 +129,10 @@ def test_win_does_not_cover_a_planner_that_ran_out_of_time(
     assert "No rule or planner" in title(config, compared(config, 1.0, 7.0, names=None))
     monkeypatch.setattr(rules["receding_horizon"], "requests", give_up)
     comparison = compared(config, 1.0, 7.0, names=None)
-    assert "No rule tried here" in title(config, comparison)
-    assert "Not compared: receding_horizon." in table_text(comparison)
+    assert "It is undecided against" in title(config, comparison)
+    assert "A win needs every rival, but receding_horizon ran out of time." in table_text(comparison)
+    assert comparison.to_dict()["verdict"]["outcome"] == "undecided"
+    assert "No rule tried here" in title(config, compared(config, 1.0, 7.0, names="least_slack"))
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ Axes: B parallel environments, K metrics, N agents.
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -33,6 +33,7 @@ class InfoMetrics:
         keys: the K keys of the infos.
         by_agent: (B, K, N), the results in each environment's last finished episode. They are NaN for an
             agent without values, and a common result or a total stands for every agent.
+        seen: all keys of the infos so far.
         required: whether a missing or invalid value is an error. If not, it is a warning and is left out.
     """
 
@@ -46,7 +47,7 @@ class InfoMetrics:
         self._sources = [*agents, COMMON]
         self._totals = np.zeros((num_envs, len(reductions), len(self._sources)))
         self._counts = np.zeros(self._totals.shape, int)
-        self._seen: set[Hashable] = set()  # all keys so far, for the error that lists them
+        self.seen: set[Hashable] = set()
 
     def running_sums(self) -> np.ndarray:
         """Return the values (B, K, N + 1) so far, by agent and in common; 0 in place of invalid ones."""
@@ -74,7 +75,7 @@ class InfoMetrics:
         for source, info in enumerate([*map(infos.get, self._sources[:-1]), common]):
             if not isinstance(info, Mapping):
                 continue
-            self._seen.update(info)
+            self.seen.update(info)
             for index, key in enumerate(self.keys):
                 if key in info:
                     where = envs, index, source
@@ -87,7 +88,7 @@ class InfoMetrics:
         """Return the metrics of an episode that has just ended, named ``info/KEY``.
 
         Raises:
-            ConfigurationError: no step of the episode had one of the keys, or a result is not finite.
+            ConfigurationError: no step of the episode had a key that is no total, or a result is not finite.
         """
         metrics = {}
         for index, key in enumerate(self.keys):
@@ -103,10 +104,11 @@ class InfoMetrics:
         key = self.keys[index]
         counts = self._counts[env_index, index]
         is_total = self._reductions[index] == "total"
-        if not counts.any():
-            if not is_total:
-                raise self._missing_error(key)
-            warn_once(f"{_SETTING}: no step of an episode had {key!r} in its infos, so its total is 0")
+        if not counts.any() and not is_total:
+            raise ConfigurationError(
+                f"{_SETTING}: no step of an episode had {key!r} in its infos. Every episode must report it, "
+                f"also one that environment.max_episode_length cuts short. {describe_keys(self.seen - {key})}"
+            )
         sources = np.flatnonzero(counts)[-1 if counts[-1] else 0 :]
         values = self._totals[env_index, index, sources]
         if self._reductions[index] == "mean":
@@ -141,11 +143,10 @@ class InfoMetrics:
         name = self._sources[source]
         return f"{key!r} in the infos" + ("" if name == COMMON else f" of {name!r}")
 
-    def _missing_error(self, key: str) -> ConfigurationError:
-        others = sorted(repr(other) for other in self._seen - {key})
-        listed = ", ".join(others[:_MAX_LISTED_KEYS]) + " and more" * (len(others) > _MAX_LISTED_KEYS)
-        return ConfigurationError(
-            f"{_SETTING}: no step of an episode had {key!r} in its infos. Every episode must report it, also "
-            "one that environment.max_episode_length cuts short. "
-            + (f"The infos have these keys: {listed}" if others else "The infos have no other keys")
-        )
+
+def describe_keys(keys: Collection[Hashable]) -> str:
+    """Return a sentence that lists the ``keys`` of the infos, for a message about a missing one."""
+    listed = ", ".join(sorted(map(repr, keys))[:_MAX_LISTED_KEYS]) + " and more" * (
+        len(keys) > _MAX_LISTED_KEYS
+    )
+    return f"The infos have these keys: {listed}" if keys else "The infos have no other keys"

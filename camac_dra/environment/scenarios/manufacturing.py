@@ -298,11 +298,6 @@ class Manufacturing(Dynamics):
         done = np.where(left > 0.0, end[:, None], world["ready"])
         late = np.maximum(done - world["due"], 0.0) * exists
         tardiness = late.sum(axis=1) / exists.sum(axis=1)
-        if self._starts is not None and (end < (1.0 - 1e-6) * world["best"]).any():
-            warn_once(
-                f"{self.settings.orders}: a policy finished sooner than optimal_start does, so that "
-                "schedule is not optimal, and shares of the optimum are wrong. Remove the column"
-            )
         reference = np.maximum(world["best"], world.get("best_known", 0.0))
         return {"makespan": end, "gap": end / reference - 1.0, "tardiness": tardiness}
 
@@ -321,15 +316,15 @@ class Manufacturing(Dynamics):
         """Return a lower bound on the final makespan or tardiness, given the decisions made so far.
 
         If the objective is tardiness, the result (B, N) has one bound per order. If the objective is the
-        makespan, the result is (B, 1). The makespan bound is never below ``world["best"]``, the bound that
-        was computed at the start of the episode.
+        makespan, the result is (B, 1). Until all operations have started, the makespan bound is at least
+        ``world["best"]``. A policy that ends sooner thus exceeds the `plan`, which disproves it.
         """
         clock = world["clock"]
         left = world["left"]
         ready = world["ready"]
         if self.settings.minimise == "makespan":
             end = np.maximum(ready.max(axis=1), clock + shop_floor.remaining_time_bound(world))
-            return np.maximum(end, world["best"])[:, None]
+            return np.where((left > 0.0).any(axis=1), np.maximum(end, world["best"]), end)[:, None]
         begins = np.where(left > 0.0, np.maximum(ready, clock[:, None]), ready)
         return np.maximum(begins + left - world["due"], 0.0)
 

@@ -60,6 +60,7 @@ def compare(
     by_name: dict[str, list[EvaluationResult]] = {}
     for policy in policies:
         by_name.setdefault(policy.name, []).append(evaluate(policy, config, num_episodes, seed))
+    reference = reference.checked_against([run for runs in by_name.values() for run in runs])
     audit = audit_episodes(environment_section(config), num_episodes, seed, training_config(policies[0]))
     rows = {name: summarise(runs, reference, audit.instances) for name, runs in by_name.items()}
     return Comparison(rows, reference, num_episodes, seed, audit=audit)

@@ -45,6 +45,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 _BOOTSTRAP_SEED = 0
 
+_OPTIMUM_TOLERANCE = 1e-4  # relative; well above the solvers' own
 _MIN_OPTIMUM = 0.1  # relative to the mean optimum; a share of a smaller optimum would be an outlier
 _BYTES_PER_NUMBER = 8
 # The pace is measured over this many chunks of an episode, so one slow step cannot abort a long episode.
@@ -117,6 +118,14 @@ class Reference:
     gap: float = 0.0  # relative amount by which the attainable optimum may be below ``optimum``
     unknown_because: str | None = None
     ledger: Ledger | None = None  # on a price trace: the accounts of the optimal plan
+
+    def checked_against(self, results: Sequence[EvaluationResult]) -> Reference:
+        """Return this reference, or one without an optimum if a policy exceeds it in an episode."""
+        if self.optimum is not None and self.ledger is None:
+            limit = self.optimum + _OPTIMUM_TOLERANCE * np.maximum(np.abs(self.optimum), 1.0)
+            if name := next((each.name for each in results if (each.efficiency > limit).any()), None):
+                return Reference(None, unknown_because=f"{name} beats the plan that was given as optimal")
+        return self
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -477,7 +486,7 @@ def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int
         return 0, 0
     from camac_dra.models.acting import JointPolicy
 
-    if not isinstance(policy, JointPolicy):
+    if not isinstance(policy, JointPolicy) or policy.has_faulty_decider():
         return 0, 0
     decider = policy.decider()
     if policy.has_boards:

@@ -1,4 +1,4 @@
-"""The verdict on whether a policy wins, ties or loses against its strongest rival.
+"""The verdict on whether a policy wins, ties or loses against its strongest rival, or that is undecided.
 
 The terminal, the report, TensorBoard and ``comparison.json`` all show the same `Verdict`.
 """
@@ -25,11 +25,17 @@ NO_MESSAGES = "no_messages"  # the row of talking agents with all messages dropp
 _MAX_CLOSE_POINTS = 10.0  # a tie whose interval reaches further says little
 _POINTS = "points"
 _DEPLOY = "python -m camac_dra.run deploy"
-_RELATIONS = {"win": "a win against", "tie": "a tie with", "loss": "a loss against"}
+_RELATIONS = {
+    "win": "a win against",
+    "tie": "a tie with",
+    "loss": "a loss against",
+    "undecided": "undecided against",
+}
 _DATA = {True: "", False: " on training data", None: " on possible training data"}  # by ``held_out``
 _LENGTH = {False: "", True: ", in episodes that were cut off"}  # by ``cut_off``
 
-Outcome = Literal["win", "tie", "loss"]
+Measured = Literal["win", "tie", "loss"]
+Outcome = Literal[Measured, "undecided"]
 
 
 @dataclass(frozen=True)
@@ -38,7 +44,7 @@ class Verdict:
 
     subject: str
     rival: str
-    outcome: Outcome
+    measured: Measured  # what the samples show, even if they cannot support it as the `outcome`
     lead: float  # in ``unit``; negative if the rival is ahead
     interval: tuple[float, float] | None  # confidence interval of the lead; None with a single sample
     unit: str  # "points" of the optimum, "per episode", "per agent and episode", or "in" and a metric
@@ -50,6 +56,8 @@ class Verdict:
     held_out: bool | None = True  # False if the subject was trained on the samples; None if that is unknown
     needs_trust: bool = False  # whether the run names code, so that deploying from it needs --trust
     cut_off: bool = False  # whether ``max_episode_length`` has ended episodes before their own end
+    timed_out: tuple[str, ...] = ()  # the baselines that ran out of time
+    flaws: tuple[str, ...] = ()  # sentences on why the test cannot rank the policies
 
     @classmethod
     def of(
@@ -64,21 +72,21 @@ class Verdict:
         left_out: Sequence[str] = (),
         run: str | None = None,
     ) -> Verdict:
-        """Decide the outcome from ``leads``, which holds each sample's estimate of the lead per episode.
+        """Return the verdict on ``leads``, which holds each sample's estimate of the lead per episode.
 
         A lead is a tie if its interval includes zero, or if it is negligible compared with ``optimum``, the
         best possible score (0 if unknown). Scores up to ``tolerance`` count as rounding error.
         """
         lead = float(leads.mean())
-        margin = _margin_of_error(leads)
-        outcome: Outcome = "tie"
+        margin = margin_of_error(leads)
+        measured: Measured = "tie"
         if abs(lead) > max(margin or 0.0, NEGLIGIBLE_SHARE * abs(optimum), tolerance):
-            outcome = "win" if lead > 0.0 else "loss"
+            measured = "win" if lead > 0.0 else "loss"
         unit, scale = (_POINTS, 100.0 / optimum) if optimum > tolerance else ("per episode", 1.0)
         return cls(
             subject=subject,
             rival=rival,
-            outcome=outcome,
+            measured=measured,
             lead=scale * lead,
             interval=None if margin is None else (scale * (lead - margin), scale * (lead + margin)),
             unit=unit,
@@ -93,9 +101,26 @@ class Verdict:
 
         The ``control`` then takes its place: a lead that the starting weights have too was not learned.
         """
-        if control is None or self.outcome != "win" or control.outcome == "win":
+        if control is None or self.measured != "win" or control.measured == "win":
             return self
         return replace(control, left_out=self.left_out, run=None, beaten=self.rival)
+
+    @property
+    def undecided_because(self) -> list[str]:
+        """The sentences on missing evidence. Training data and a missing rival undermine only a win."""
+        reasons = list(self.flaws)
+        if self.interval is None:
+            reasons.append(f"A single {self.sample} gives no interval, so the lead may be chance.")
+        if self.measured == "win" and not self.held_out:
+            reasons.append("A win needs test data that the agents were not trained on.")
+        if self.measured == "win" and self.timed_out:
+            reasons.append(f"A win needs every rival, but {', '.join(self.timed_out)} ran out of time.")
+        return reasons
+
+    @property
+    def outcome(self) -> Outcome:
+        """The ``measured`` result, or ``undecided`` if evidence for it is missing."""
+        return "undecided" if self.undecided_because else self.measured
 
     @property
     def baseline(self) -> str:
@@ -104,9 +129,8 @@ class Verdict:
 
     @property
     def beats_all(self) -> bool:
-        """Whether the subject wins on whole, held-out episodes, with an interval, and against every rival."""
-        is_supported = self.interval is not None and bool(self.held_out) and not self.cut_off
-        return self.outcome == "win" and is_supported and not self.left_out
+        """Whether the subject wins on whole episodes, and against every rival."""
+        return self.outcome == "win" and not self.cut_off and not self.left_out
 
     @property
     def phrase(self) -> str:
@@ -120,16 +144,16 @@ class Verdict:
             return False
         return max(map(abs, self.interval)) > _MAX_CLOSE_POINTS
 
-    def tie_headline(self, rival: str) -> str:
-        """Return a report's headline for a tie. ``rival`` describes the rival in plain words."""
-        return f"It is a tie with {rival}{', on too little data' if self.is_inconclusive else ''}."
+    def draw_headline(self, rival: str) -> str:
+        """Return a report's headline if nobody wins. ``rival`` describes the rival in plain words."""
+        return f"It is {_RELATIONS[self.outcome]} {rival}{', on too little data' * self.is_inconclusive}."
 
     def deploy_command(self, separator: str = " ") -> str | None:
-        """Return the command that deploys the rival, or None if the subject wins or there is no run.
+        """Return the command that deploys the rival, or None if the subject is ahead or there is no run.
 
         ``separator`` goes between the command and its options.
         """
-        if self.outcome == "win" or self.run is None:
+        if self.measured == "win" or self.run is None:
             return None
         options = ["--checkpoint", self.run, *["--trust"] * self.needs_trust, "--policy", self.rival]
         return _DEPLOY + separator + shell.join(options)
@@ -141,19 +165,16 @@ class Verdict:
 
     def text(self) -> str:
         """Return the sentences that state the outcome and the evidence for it."""
-        result = self._headline()
         lead = f"The lead is {self._format(self.lead)} {self.unit}"
-        sentences = [result, f"{lead}, but a single {self.sample} gives no interval, so it may be chance."]
         if self.interval is not None:
-            low, high = self.interval
-            bounds = f"{self._format(low)} to {self._format(high)}"
-            samples = f"{self.num_samples} {self.sample}s"
-            sentences = [result, f"{lead} ({100 * LEVEL:.0f} % interval from {samples}: {bounds})."]
-            if self.outcome == "tie" and not low <= 0.0 <= high:
-                sentences.append("That is too small to matter.")
+            bounds = " to ".join(map(self._format, self.interval))
+            lead += f" ({100 * LEVEL:.0f} % interval from {self.num_samples} {self.sample}s: {bounds})"
+        sentences = [self._headline(), f"{lead}.", *self.undecided_because]
+        if self.outcome == "tie" and self.interval and not self.interval[0] <= 0.0 <= self.interval[1]:
+            sentences.append("That is too small to matter.")
         if self.is_inconclusive:
             sentences.append("There is too little test data to tell them apart.")
-        if self.beaten:
+        if self.beaten and self.outcome != "undecided":
             sentences.append(f"The agents beat {self.beaten}, but training is not shown to be the reason.")
         if self.left_out:
             sentences.append(f"Not compared: {', '.join(self.left_out)}.")
@@ -161,8 +182,10 @@ class Verdict:
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``verdict`` section of ``comparison.json``."""
-        plain = {name: value for name, value in asdict(self).items() if name not in ("run", "needs_trust")}
-        return {**plain, "deploy_command": self.deploy_command()}
+        hidden = ("run", "needs_trust", "measured", "timed_out", "flaws")
+        plain = {name: value for name, value in asdict(self).items() if name not in hidden}
+        decision = {"outcome": self.outcome, "undecided_because": self.undecided_because}
+        return {**decision, **plain, "deploy_command": self.deploy_command()}
 
     @property
     def _is_percentage(self) -> bool:
@@ -189,7 +212,7 @@ def ranking_heading(verdict: Verdict | None) -> str:
     return f"The result is {verdict.phrase}"
 
 
-def _margin_of_error(samples: np.ndarray) -> float | None:
+def margin_of_error(samples: np.ndarray, level: float = LEVEL) -> float | None:
     """Return the half-width of Student's t interval for the mean, or None for a single sample.
 
     With as few samples as there are held-out weeks, a bootstrap interval would be too narrow.
@@ -199,4 +222,4 @@ def _margin_of_error(samples: np.ndarray) -> float | None:
     count = len(samples)
     if count < 2:
         return None
-    return float(stdtrit(count - 1, (1.0 + LEVEL) / 2.0) * samples.std(ddof=1) / math.sqrt(count))
+    return float(stdtrit(count - 1, (1.0 + level) / 2.0) * samples.std(ddof=1) / math.sqrt(count))

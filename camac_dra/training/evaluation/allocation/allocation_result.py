@@ -91,17 +91,26 @@ class Comparison(ComparisonResult):
         """Whether results are shown as shares of the optimum, which must be known and positive for that."""
         return _shown_share(next(iter(self.rows.values()))) is not None
 
+    @property
+    def has_intervals(self) -> bool:
+        """Whether the shares have confidence intervals, which takes more than one sample."""
+        return self.has_shares and any(row.interval is not None for row in self.rows.values())
+
     @cached_property
     def verdict(self) -> Verdict | None:
         """The verdict against the best simple rule and the untrained agents; None without baselines."""
         run = self.run if is_trained(next(iter(self.rows.values()))) else None
-        return self._qualified(self._decide([name for name in self.left_out if name not in AGENTS], run))
+        return self._qualified(self._decide(self._timed_out, run))
+
+    @property
+    def _timed_out(self) -> tuple[str, ...]:
+        return tuple(name for name in self.left_out if name not in AGENTS)
 
     def _qualified(self, verdict: Verdict | None) -> Verdict | None:
-        """Return a verdict that says whether its episodes are whole and held out, and if it needs trust."""
+        """Return a verdict that knows the limits of its episodes and rivals, and if it needs trust."""
         if verdict is None:
             return None
-        verdict = replace(verdict, cut_off=bool(self._cut_off_shares))
+        verdict = replace(verdict, cut_off=bool(self._cut_off_shares), timed_out=self._timed_out)
         if verdict.subject not in AGENTS:
             return verdict
         return replace(verdict, held_out=self.audit.held_out, needs_trust=self.needs_trust)
@@ -192,7 +201,7 @@ class Comparison(ComparisonResult):
         If the scenario defines its own metrics, those are shown instead.
         """
         first = next(iter(self.rows.values()))
-        objective = "of optimum [95 %]" if self.has_shares else "earned"
+        objective = "of optimum" + " [95 %]" * self.has_intervals if self.has_shares else "earned"
         headings = ["policy", "decides", self.score_metric.label if self.score_metric else objective]
         if first.figures:
             headings += [name.replace("_", " ") for name in _other_figures(first)]
@@ -309,7 +318,7 @@ def notes(comparison: Comparison) -> str:
     metric = comparison.score_metric
     lines = [describe_ranking(metric) if metric else describe_optimum(comparison.reference)]
     definitions = [_OPTIMUM_NOTE] if metric is None and comparison.reference.optimum is not None else []
-    if comparison.has_shares and any(row.interval is not None for row in comparison.rows.values()):
+    if comparison.has_intervals:
         definitions.append(_INTERVAL_NOTE)
     if not next(iter(comparison.rows.values())).figures:
         definitions.append(COLUMN_NOTES)
@@ -363,7 +372,7 @@ def advice(comparison: Comparison) -> list[str]:
     """Return advice for the user if trained agents do not beat their rival."""
     row = next(iter(comparison.rows.values()))
     verdict = comparison.verdict
-    if verdict is None or verdict.outcome == "win" or verdict.beaten or not is_trained(row):
+    if verdict is None or verdict.measured == "win" or verdict.beaten or not is_trained(row):
         return []
     baseline = comparison.rows[verdict.rival]
     if (share := _shown_share(baseline)) is not None and share > 1.0 - NEGLIGIBLE_SHARE:
@@ -430,10 +439,10 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
     result = f"{subject} {_describe_result(row)}."
     if verdict is None:
         return [result]
-    if verdict.beaten:
+    if verdict.beaten and verdict.outcome != "undecided":
         return [result, UNTRAINED_HEADLINE]
-    if verdict.outcome == "tie":
-        return [result, verdict.tie_headline("a simple rule")]
+    if verdict.outcome in ("tie", "undecided"):
+        return [result, verdict.draw_headline("a simple rule")]
     rival_result = format_result(comparison.rows[verdict.rival])
     if verdict.outcome == "loss":
         return [f"A simple rule reaches {rival_result}.", result]
@@ -461,7 +470,7 @@ def _describe_scale(comparison: Comparison) -> str:
         return describe_ranking(comparison.score_metric)
     if unknown := comparison.reference.unknown_because:
         return f"The optimum is not known: {unknown}"
-    return _CHART_NOTE if comparison.has_shares else describe_optimum(comparison.reference)
+    return _CHART_NOTE if comparison.has_intervals else describe_optimum(comparison.reference)
 
 
 def _ranking_section(comparison: Comparison, evaluated: Row) -> PageSection:

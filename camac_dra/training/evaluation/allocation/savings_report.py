@@ -58,14 +58,14 @@ def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
     result = f"{subject}: {cost_change(row)}."
     if verdict is None:
         return [result]
-    if verdict.beaten:
+    if verdict.beaten and verdict.outcome != "undecided":
         return [result, UNTRAINED_HEADLINE]
     if verdict.outcome == "win":
         return [result, f"No {'rule or planner' if verdict.beats_all else 'rule tried here'} does as well."]
     rivals = {savings.at_once.name: "running at once", TracePlanner.name: "a central planner"}
-    rival = rivals.get(verdict.rival, f"the rule {verdict.rival}")
-    if verdict.outcome == "tie":
-        return [result, verdict.tie_headline(rival)]
+    rival = rivals.get(verdict.baseline, f"the rule {verdict.baseline}")
+    if verdict.outcome != "loss":
+        return [result, verdict.draw_headline(rival)]
     return [f"{rival.capitalize()} does better.", result]
 
 

@@ -65,7 +65,7 @@ class TardinessComparison(ScheduleComparison):
         if rule is None or self._share_on_time(rule) < NEARLY_ALL_ON_TIME:
             return verdict
         return replace(
-            verdict, outcome="loss" if verdict.outcome == "loss" else "tie", punctual_rule=rule.name
+            verdict, measured="loss" if verdict.measured == "loss" else "tie", punctual_rule=rule.name
         )
 
     def _share_on_time(self, row: Row) -> float:
@@ -104,7 +104,7 @@ class TardinessComparison(ScheduleComparison):
         if (before := self.rows.get(PRETRAINED)) is not None and before.result:
             change = 100.0 * (self._subject.result / before.result - 1.0)
             yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
-        if self.planner_verdict is not None and self.planner_verdict.outcome == "loss" and not self.sigma:
+        if self.planner_verdict is not None and self.planner_verdict.measured == "loss" and not self.sigma:
             yield (
                 "The search usually wins with exact times. To vary them, add "
                 "--environment.dynamics.options.sigma 0.5."

@@ -195,12 +195,13 @@ class AllocationTask(Task):
         from camac_dra.models.acting import JointPolicy
 
         audit = audit_comparison(self.config, policy, run)
-        rows = {result.name: summarise([result], baselines.reference, audit.instances) for result in results}
+        reference = baselines.reference.checked_against(results)
+        rows = {result.name: summarise([result], reference, audit.instances) for result in results}
         mode = policy.action_mode if isinstance(policy, JointPolicy) else None
         played = len(results[0].efficiency)
         return self._comparison_factory(results, baselines)(
             rows,
-            baselines.reference,
+            reference,
             played,
             self.config.training.evaluation_seed,
             {**left_out, **baselines.left_out},

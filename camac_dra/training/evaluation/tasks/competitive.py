@@ -25,18 +25,13 @@ class CompetitiveTask(ThirdPartyTask):
     """Each side plays against random actions, and against the run's best policy so far."""
 
     uses_champion = True
+    allows_one_start = True  # the opponents vary the games
 
     def variant(self, config: Config) -> Self:
         """Keep the game competitive with other options, without probing them."""
         if plain(config.environment.factory_options) != plain(self.config.environment.factory_options):
             config = config.with_value("environment.competitive", True)
         return super().variant(config)
-
-    def check_episodes(self) -> None:
-        """Warn of repeats, except in a game with one opening position, which the opponents vary."""
-        from camac_dra.training.evaluation.third_party.repeats import warn_of_repeats
-
-        warn_of_repeats(self.config, allows_one_start=True)
 
     def _audit(self, training: Config, run: str | None) -> DataAudit:
         audit = super()._audit(training, run)

@@ -141,7 +141,7 @@ class Task(ABC):
         """Raise `ConfigurationError` if the configured model cannot learn in ``env``, from `make_env`."""
 
     def check_episodes(self) -> None:  # noqa: B027 (optional)
-        """Warn if the episodes of training or validation repeat each other."""
+        """Raise `ConfigurationError` if validation cannot rank a new run's checkpoints."""
 
     def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
         """Return a warning if ``max_episode_length`` has cut off ``episodes``, which it calls ``name``.

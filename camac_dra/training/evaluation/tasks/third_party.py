@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import cached_property, partial
 from itertools import repeat
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.foreign.placements import CHECKS
@@ -23,6 +23,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
+from camac_dra.utils.schema.foreign import INFO
 
 if TYPE_CHECKING:
     import numpy as np
@@ -40,6 +41,7 @@ class ThirdPartyTask(Task):
     """Agents maximise their returns in an RLlib, PettingZoo, Gymnasium or VMAS environment."""
 
     trains_on_excerpts = False
+    allows_one_start: ClassVar[bool] = False  # see `check_repeats`
 
     def make_env(self, num_envs: int, seed: int) -> TrainingView:
         """Return the factory's environment, with the observations and rewards that the learner needs."""
@@ -79,10 +81,12 @@ class ThirdPartyTask(Task):
             )
 
     def check_episodes(self) -> None:
-        """Warn if the parallel environments or the validation episodes repeat each other."""
-        from camac_dra.training.evaluation.third_party.repeats import warn_of_repeats
+        """Check the simulator's metrics, and look for episodes that repeat each other."""
+        from camac_dra.training.evaluation.third_party.metric_checks import check_metrics
+        from camac_dra.training.evaluation.third_party.repeats import check_repeats
 
-        warn_of_repeats(self.config)
+        check_metrics(self.config.environment.for_validation())
+        check_repeats(self.config, allows_one_start=self.allows_one_start)
 
     def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
         """Return a warning if ``episodes`` were cut off, unless the environment seems endless."""
@@ -173,8 +177,13 @@ class ThirdPartyTask(Task):
 
     @property
     def _isolates_validation(self) -> bool:
-        """Whether validation's episodes may be played in any process, and so must not depend on it."""
-        return is_spread(self.config.training.num_workers)
+        """Whether validation's episodes must not depend on their process, or would all be the first one."""
+        from camac_dra.training.evaluation.third_party.repeats import plays_a_sequence
+
+        training = self.config.training
+        return is_spread(training.num_workers) or plays_a_sequence(
+            self.config.environment, training.evaluation_episodes
+        )
 
     def describe(self) -> str:
         """Return the factory, and the id or scenario among its options."""
@@ -192,17 +201,25 @@ class ThirdPartyTask(Task):
     ) -> ForeignComparison:
         """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
         from camac_dra.training.evaluation.third_party.foreign import compare_foreign
+        from camac_dra.training.evaluation.third_party.repeats import episodes_per_instance, stored_metrics
 
         training = self.config.training
-        return compare_foreign(
+        trained_with = training_config(policy) or self.config
+        comparison = compare_foreign(
             self._trained(policy),
             self._tested,
             training.evaluation_episodes,
             training.evaluation_seed,
             with_starting_weights(policy),
-            partial(self._audit, training_config(policy) or self.config, run),
+            partial(self._audit, trained_with, run),
             self._pretrained(policy, run),
+            episodes_per_instance(trained_with, run),
         )
+        key = self.config.environment.score_metric or ""
+        missing = comparison.unreported().get(key)
+        if missing and not any(stored_metrics(run).get("curves", {}).get(INFO + key, ())):  # or it is rare
+            raise ConfigurationError(f"environment.score_metric: cannot rank the policies. {missing}")
+        return comparison
 
     @staticmethod
     def _pretrained(policy: RequestPolicy, run: str) -> JointPolicy | None:
@@ -298,11 +315,6 @@ def _neighbours(config: Config, env: ThirdPartyEnvironment) -> Neighbours | None
         raise ConfigurationError(
             f"model.type: {config.model.type!r} cannot read the observations of neighbours in "
             f"{problem.factory}, because {why}. Use actor_critic"
-        )
-    if problem.topology == "fully_connected" and problem.topology_options.edges and not problem.max_neighbors:
-        warn_once(
-            "environment.topology_options.edges: have no effect, because the topology is fully_connected. To "
-            "use only these edges, set environment.topology to edges"
         )
     return neighbour_table(problem, env.agent_ids)
 
