@@ -259,11 +259,11 @@ def test_recommended_command_is_never_word_wrapped(config: Config) -> None:
 
 
 @pytest.mark.slow
-def test_savings_report_includes_the_episode_csv(config: Config) -> None:
+def test_savings_report_has_its_own_tables(config: Config) -> None:
     page = build_comparison_page(
         config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t"
     )
-    assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]
+    assert sorted(page.tables) == ["savings.csv", "use.csv"]
 
 
 @pytest.mark.slow

@@ -96,6 +96,4 @@ class PricedComparison(ComparisonWithSavings):
             savings_report.sections(savings, verdict, problem, notes),
         )
         tables = savings_report.tables(savings, problem)
-        if not problem.observes_slack:  # existing scripts for these agents read this table
-            tables |= self._example_episode(config, policy)[1]
         return Page([finding], savings.at_once.ledger.assumptions, tables=tables)
