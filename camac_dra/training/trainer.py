@@ -129,7 +129,7 @@ class Trainer:
         self._stop: Any = lambda: None
         self._core = env.core  # the core that the configuration matches_saved_model
         self._change: str | None = None  # the customised part of ``env``, which is then stepped itself
-        self._action_mode = MOST_LIKELY  # the better one in the latest validation
+        self._action_mode: str | None = None  # the better one, if validated since the last training
         # The attributes' values at the last check, to detect assignments
         self._synced_model, self._synced_parameters = model, list(model.parameters())
         self._synced_config, self._synced_env = self.config, (env, env.core)
@@ -310,6 +310,8 @@ class Trainer:
         except BaseException:
             self._close()
             raise
+        finally:
+            self._action_mode = None
         return results
 
     def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
@@ -390,7 +392,7 @@ class Trainer:
 
         The episodes are generated from the held-out data with ``training.evaluation_seed``, so they are the
         same for every call and every model. ``action_mode`` is ``most_likely``, which an `Agent` uses, or
-        ``sampled``. By default, it is the one that does better in ``num_episodes`` validation episodes.
+        ``sampled``. By default, it is the one that does better in `score`, as in a checkpoint.
 
         Returns:
             The metrics by name. ``avg_reward`` and ``std_reward`` are the mean and standard deviation of the
@@ -409,9 +411,7 @@ class Trainer:
             f"num_episodes {num_episodes}", check_memory=self.config.training.check_memory
         )
         seed = self.config.training.evaluation_seed
-        if action_mode is None and len(self._policy_for(MOST_LIKELY).action_modes) > 1:
-            self._validate(self.config.with_value("training.evaluation_episodes", num_episodes))
-        policy = self._policy_for(action_mode or self._action_mode)
+        policy = self._policy_for(action_mode or self._better_mode())
         with self._on_learner_device():
             if self._change:
                 with held_out_data(self.env.core):
@@ -430,21 +430,24 @@ class Trainer:
         """
         self._check_scalers_unchanged()
         self._sync_environment()
-        return self._validate(self.config)
-
-    def _validate(self, config: Config) -> float:
-        """Return the validation score of the better action mode, and remember that mode."""
         modes = self._policy_for(MOST_LIKELY).action_modes
         with self._on_learner_device():
-            scores = {mode: self._score_of(self._policy_for(mode), config) for mode in modes}
+            scores = {mode: self._score_of(self._policy_for(mode)) for mode in modes}
         self._action_mode = max(scores, key=scores.__getitem__)
         return scores[self._action_mode]
 
-    def _score_of(self, policy: JointPolicy, config: Config) -> float:
+    def _better_mode(self) -> str:
+        if self._action_mode is None and len(self._policy_for(MOST_LIKELY).action_modes) > 1:
+            Trainer.score(self)  # an override may call `evaluate`
+        return self._action_mode or MOST_LIKELY
+
+    def _score_of(self, policy: JointPolicy) -> float:
         if not self._change:
-            return float(held_out_measures(config, policy)["score"])
-        result = evaluate_sequentially(policy, self.env, validation_episodes(config), selection_seed(config))
-        return result.means()["avg_reward"]
+            return float(held_out_measures(self.config, policy)["score"])
+        episodes = validation_episodes(self.config)
+        return evaluate_sequentially(policy, self.env, episodes, selection_seed(self.config)).means()[
+            "avg_reward"
+        ]
 
     def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
@@ -498,7 +501,7 @@ class Trainer:
             team=self._learner.team,
             iteration=self._calls,
             env_steps=self.env_steps,
-            action_mode=self._action_mode,
+            action_mode=self._better_mode(),
             custom_environment=self._change and f"{type(self.env).__name__} with a custom {self._change}",
         )
         write_checkpoint(path, checkpoint, replace=True)
@@ -541,6 +544,7 @@ class Trainer:
             self.episodes = state["trainer"]["episodes"]
             self.env_steps = state["trainer"]["env_steps"]
             self._calls = state["trainer"]["calls"]
+            self._action_mode = checkpoint.action_mode
 
     def _restore_learner(self, state: dict[str, Any], env_steps: int) -> None:
         """Load a learner's state, or keep the current one if any part of it does not fit."""

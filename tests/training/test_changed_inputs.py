@@ -14,6 +14,7 @@ from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.inputs import check_same_inputs
 from camac_dra.training.persistence.storage import stored
+from camac_dra.training.training_loop import Status
 from camac_dra.utils.code_files import code_digests
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -128,6 +129,15 @@ def test_resuming_with_changed_code_validates_the_checkpoints_again(config: Conf
     resume(run)
     assert scores(run) == pytest.approx([5] * 4, abs=0.1)
     check_same_inputs(run, config)
+
+
+@pytest.mark.slow
+def test_failed_run_goes_on_after_its_code_is_fixed(config: Config) -> None:
+    write("wages/game.py", FILES["wages/game.py"].replace("self.log.write_text", "self.log.misspelt"))
+    with pytest.raises(ConfigurationError, match="Fix the error, then resume"):
+        repeat(config)
+    write("wages/game.py", FILES["wages/game.py"])
+    assert repeat(config).loop.status is Status.COMPLETE
 
 
 def rich(*_: Any) -> float:

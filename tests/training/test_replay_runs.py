@@ -98,7 +98,7 @@ def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Pa
     saved = [
         read_checkpoint(path).state["algorithm"]["memory"] for path in checkpoints_in(cut / "checkpoints")
     ]
-    assert [memory is not None for memory in saved] == [False, False, True]
+    assert [memory is not None for memory in saved] == [False, True]
 
 
 @pytest.mark.slow

@@ -465,7 +465,7 @@ def test_empty_environment_section_is_ignored(settings: dict[str, Any]) -> None:
 
 
 def test_edges_added_to_the_environment_topology_are_used_in_training(settings: dict[str, Any]) -> None:
-    settings["environment"].update(num_agents=5, topology="ring", observation_type="graph")
+    settings["environment"].update(num_agents=5, topology="ring", observation_type="graph", max_neighbors=3)
     env = Environment(settings["environment"])
     env.topology.add_edge("agent_0", "agent_2", 0.5)
     features = env.observation_space.shape[1] - 1

@@ -1,4 +1,4 @@
-"""A `Trainer` either runs the user's overrides, or warns that it does not."""
+"""A `Trainer` either runs the user's overrides, or says that it does not."""
 
 from __future__ import annotations
 
@@ -173,9 +173,9 @@ def test_evaluation_and_checkpoint_use_the_better_action_mode(tmp_path):
     for parameter in model.parameters():
         parameter.data.zero_()
     trainer = Trainer(Varied(PROBLEM), model, {})
+    trainer.save_checkpoint(tmp_path / "saved")
     assert trainer.evaluate(2, action_mode="most_likely")["avg_reward"] == AGENTS * STEPS
     assert trainer.evaluate(2) == trainer.evaluate(2, action_mode="sampled")
-    trainer.save_checkpoint(tmp_path / "saved")
     assert load_policy(tmp_path / "saved").action_mode == "sampled"
 
 
@@ -224,8 +224,8 @@ def test_logging_environment_subclass_gets_the_same_evaluation_results_as_its_pa
     env = Logging(config.environment)
     size = int(np.prod(env.observation_space.shape))
     model = PolicyNetwork(size, int(env.action_space.n), seed=0)
-    expected = Trainer(Environment(config.environment), model, {}).evaluate(1)
-    assert Trainer(env, model, {}).evaluate(1) == pytest.approx(expected)
+    expected = Trainer(Environment(config.environment), model, {}).evaluate(1, action_mode="most_likely")
+    assert Trainer(env, model, {}).evaluate(1, action_mode="most_likely") == pytest.approx(expected)
     assert len(env.log) == STEPS
     assert env.core.config == config.environment
 
@@ -352,19 +352,21 @@ def test_added_methods_and_plain_wrappers_do_not_affect_training(caplog: pytest.
     assert not caplog.text
 
 
-def test_trainer_warns_about_environment_customizations_that_it_ignores(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+def test_trainer_refuses_environment_customizations_that_it_would_ignore() -> None:
     class Requesting(Environment):
         def step_requests(self, requests: Any) -> Any:
             return penalized(super().step_requests(requests))
 
-    env = Requesting(PROBLEM)
+    with pytest.raises(ConfigurationError, match=r"Requesting\.step_requests"):
+        Trainer(Requesting(PROBLEM), policy(), {})
+    env = Environment(PROBLEM)
     env.config["seed"] = 99
+    with pytest.raises(ConfigurationError, match=r"env\.config\['seed'\]"):
+        Trainer(env, policy(), {})
+    env = Environment(PROBLEM)
     env.resources.capacities[env.resource_ids[0]] = 1.0
-    Trainer(env, policy(), {})
-    for name in ("Requesting.step_requests", "env.config['seed']", "env.resources.capacities"):
-        assert name in caplog.text
+    with pytest.raises(ConfigurationError, match=r"env\.resources\.capacities"):
+        Trainer(env, policy(), {})
 
 
 def test_trainer_rejects_an_env_argument_that_is_not_an_environment() -> None:
@@ -443,9 +445,7 @@ def test_dqn_agent_with_modified_q_values_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("method", ["update", "select_action", "forward"])
-def test_trainer_warns_that_it_ignores_an_overridden_model_method(
-    method: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_trainer_refuses_an_overridden_model_method_that_it_would_skip(method: str) -> None:
     subclass = type(
         "Own",
         (DQNAgent,),
@@ -453,23 +453,15 @@ def test_trainer_warns_that_it_ignores_an_overridden_model_method(
             method: lambda self, *args: getattr(DQNAgent, method)(self, *args)  # noqa: PLW0108
         },
     )
-    Trainer(Environment(PROBLEM), subclass(FEATURES, LEVELS), {})
-    assert f"Own overrides {method}" in caplog.text
+    with pytest.raises(ModelError, match=f"Own overrides {method}"):
+        Trainer(Environment(PROBLEM), subclass(FEATURES, LEVELS), {})
 
 
-def test_train_warns_that_it_ignores_overrides_of_train_episode_and_evaluate(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    class Own(Trainer):
-        def train_episode(self) -> dict[str, float]:
-            return super().train_episode()
-
-        def evaluate(self, num_episodes: int) -> dict[str, float]:
-            return super().evaluate(num_episodes)
-
-    Own(Environment(PROBLEM), policy(), {"training": {"early_stopping": True}}).train(1)
-    assert "Own.train_episode" in caplog.text
-    assert "Own.evaluate" in caplog.text
+@pytest.mark.parametrize("method", ["train_episode", "evaluate"])
+def test_train_refuses_an_override_that_it_would_skip(method: str) -> None:
+    own = type("Own", (Trainer,), {method: lambda *_: {}})
+    with pytest.raises(ConfigurationError, match=rf"Own\.{method}"):
+        own(Environment(PROBLEM), policy(), {"training": {"early_stopping": True}}).train(1)
 
 
 def test_checkpoint_with_another_learning_rate_loads_and_the_own_rate_applies(tmp_path: Path) -> None:
