@@ -15,7 +15,6 @@ import numpy as np
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -36,6 +35,7 @@ class SequentialEnvironment:
     """
 
     num_envs = 1
+    turn_based = discounts_own_moves = False
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class SequentialEnvironment:
             return result
         observations, rewards, dones, info = self._call_step(actions[0])
         self._read_observations(observations)
-        result.rewards[0] = self._read_rewards(rewards, active[0])
+        result.rewards[0] = self._read_rewards(rewards)
         result.terminated[0], result.done[0] = self._read_endings(dones, info)
         if result.done[0]:
             result.truncated[0] = not result.terminated[active].all()
@@ -172,12 +172,8 @@ class SequentialEnvironment:
             self.observations[0, index] = row
             self.present[0, index] = True
 
-    def _read_rewards(self, rewards: Mapping[str, Any], active: np.ndarray) -> np.ndarray:
-        """Validate the rewards that ``env.step`` returned, and convert them to training rewards (N,).
-
-        ``active`` (N,) marks the agents that acted in this step. A reward for any other agent causes a
-        warning.
-        """
+    def _read_rewards(self, rewards: Mapping[str, Any]) -> np.ndarray:
+        """Validate the rewards that ``env.step`` returned, and convert them to training rewards (N,)."""
         returned = np.zeros(len(self.agent_ids))
         for agent, reward in rewards.items():
             number = _to_float_array(reward)
@@ -186,11 +182,6 @@ class SequentialEnvironment:
                     "a finite number as the reward of each agent", f"{reward!r} for {agent!r}"
                 )
             returned[self._index_of(agent, "rewards")] = number.item()
-        for index in np.flatnonzero(returned * ~active)[:1]:
-            warn_once(
-                f"{type(self._env).__name__}.step returned a reward for {self.agent_ids[index]!r} in a step "
-                "in which that agent did not act. The reward is not used for training"
-            )
         credited = self._credit(returned)
         self._raw_return += returned.sum()
         self._credited_return += credited.sum()

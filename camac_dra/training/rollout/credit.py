@@ -1,4 +1,4 @@
-"""Assigns the rewards of a third-party environment to the actions that preceded them.
+"""Assigns the rewards of a third-party or customised environment to the actions that preceded them.
 
 A trajectory is an agent's actions from its arrival to its termination, its truncation or the episode's end.
 
@@ -13,6 +13,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.foreign import ThirdPartyEnvironment
 from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.vector_api import StepResult
@@ -23,6 +24,8 @@ from camac_dra.utils.config.validation import warn_once
 SHORT_TRAJECTORY = 8  # actions; holding longer ones whole would make most samples of a waiting agent stale
 PROBATION_STEPS = 10  # after the first departure, in which an environment may show that it pays leavers
 _NO_STEP = -1
+
+PayingEnvironment = ThirdPartyEnvironment | TrainingView | SequentialEnvironment  # may pay absent agents
 
 # The columns (T + 1, B, N) that hold the outcomes during `RewardCredit.assign`, and in the held rows
 _REWARDS = "outcome/rewards"
@@ -87,10 +90,11 @@ class RewardCredit:
     action to the end of the episode.
     """
 
-    def __init__(self, env: ThirdPartyEnvironment | TrainingView, gamma: float) -> None:
+    def __init__(self, env: PayingEnvironment, gamma: float) -> None:
         self._shape = (env.num_envs, len(env.agent_ids))
         self._gamma = gamma
         self._turn_based = env.turn_based
+        self._has_whole_episodes = isinstance(env, SequentialEnvironment)  # in each fragment
         self._team_reward = isinstance(env, TrainingView) and env.team_reward
         # A team needs one clock, or its members would gain by leaving. A round counts as one step.
         self._by_step = self._team_reward or not env.discounts_own_moves
@@ -103,8 +107,8 @@ class RewardCredit:
 
     @classmethod
     def of(cls, env: Any, gamma: float) -> RewardCredit | None:
-        """Return the credit for a third-party environment, and None for others, which pay only actors."""
-        return cls(env, gamma) if isinstance(env, ThirdPartyEnvironment | TrainingView) else None
+        """Return the credit for a `PayingEnvironment`, and None for others, which pay only actors."""
+        return cls(env, gamma) if isinstance(env, PayingEnvironment) else None
 
     def reset(self) -> None:
         """Forget the running episodes."""
@@ -131,6 +135,8 @@ class RewardCredit:
         Returns:
             The decisions and the outcomes, with H more steps in front.
         """
+        if self._has_whole_episodes and not paid.rewards[~paid.active].any():
+            return dict(decisions), paid
         if self._is_simultaneous(paid, present):
             self._count_actions(paid)
             return dict(decisions), paid
