@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.agreement import Agreement
+from camac_dra.environment.foreign.masks import MASK
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.boards import board_model_of
@@ -124,20 +125,34 @@ class JointPolicy:
     def decider(self, agents: np.ndarray | None = None) -> Decider:
         """Return the decider of ``agents``, by default all, until the weights change. It acts like `actions`.
 
-        Training computes a neighbour's message from a ``graph`` observation, with the receiver's weights. If
-        the sender cannot compute the same, nothing is sent, and agents decide from their observations.
+        Training computes a neighbour's message from a ``graph`` observation, with the receiver's weights. So
+        with several policies or other observations, nothing is sent, and agents use what they observe.
+
+        Raises:
+            ModelError: the network's decider computes something else than its ``forward``.
         """
         self._stop_training()
         first, *others = self.actors
-        if self.audience == "neighbours" and (others or not reproduces_actor(first)):
+        if self.audience == "neighbours" and (others or len(first.input_shape) != 2):
             warn_once(
                 "The agents decide from their observations, without messages. Messages need one shared "
-                "policy, graph observations, and a decider that computes the same as the network"
+                "policy and graph observations"
+            )
+        elif self.has_faulty_decider():
+            raise ModelError(
+                "the network's decider and its forward give different outputs, so messages would not give "
+                "the trained actions. Make them agree or, to send nothing, let make_decider return None"
             )
         elif self.audience != "nobody":
             choose = partial(self.choose, agents=agents, masks=None, action_mode=self.action_mode)
             return self._joint_decider(agents, 1, choose)
         return SilentDecider(partial(self.actions, agents=agents))
+
+    @torch.no_grad()
+    def has_faulty_decider(self) -> bool:
+        """Return whether messages between neighbours fail to give the outputs of ``forward``."""
+        self._stop_training()
+        return self.audience == "neighbours" and not reproduces_actor(self.actors[0])
 
     def _joint_decider(self, agents: np.ndarray | None, num_envs: int, choose: Any) -> JointDecider:
         groups: Any = self._agents_by_actor(agents, num_envs)
@@ -221,14 +236,14 @@ class JointPolicy:
         Args:
             observations: (B, n, *shape) observations of these agents, as the environment returns them.
             agents: (n,) distinct agent indices. Defaults to all N agents in order.
-            masks: (B, n, O), False for invalid actions. By default all actions are valid.
+            masks: (B, n, O), False for invalid actions. Required for agents that had masks in training.
             action_mode: overrides the policy's action mode for this call.
             present: (B, N), False for the agents that do not act; see `only_for`. In a third-party
                 environment, their neighbours do not hear them, and a policy that reads neighbours needs the
                 observations of all agents.
 
         Raises:
-            ModelError: an action distribution contains NaN, or the number of agents is wrong.
+            ModelError: an output is NaN, the number of agents is wrong, or required masks are missing.
         """
         mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
         self._stop_training()
@@ -237,6 +252,8 @@ class JointPolicy:
             observations = np.asarray(observations, np.float32)
         else:
             count = len(self.team.assignment if indices is None else indices)
+            if masks is None and self.team.masked_agents:
+                raise ModelError("the agents were trained with action masks, so actions needs masks")
             if len(self.actors) > 1 and np.shape(observations)[1:2] != (count,):
                 raise ModelError(
                     f"observations must have the shape (environments, {count} agents, ...), got "
@@ -344,10 +361,6 @@ class JointPolicy:
             )
         return self.memory
 
-    def remembered(self, copies: int) -> torch.Tensor:
-        """Return ``hidden_state(copies)``; ``copies`` is the number of parallel environments."""
-        return self.hidden_state(copies)
-
     def reset(self, agent_id: Hashable | None = None) -> None:
         """Clear the hidden state of all agents, or of only ``agent_id`` if it is given.
 
@@ -423,28 +436,32 @@ class JointPolicy:
             observation: the observation as returned by the environment.
             agent_id: optional if all agents have the same spaces and share one non-recurrent policy that
                 was trained without agent ids.
-            action_mask: False for invalid actions, in the format that environments use in infos.
+            action_mask: False for invalid actions, in the format that environments use in infos. Required
+                if the agent had masks in training, unless the observation holds one.
             action_mode: overrides the policy's action mode for this call.
             neighbours: the observations of the agents that act in this step, by id, for a policy that reads
                 neighbours in a third-party environment. Only the agent's neighbours among them are read.
 
         Raises:
-            ModelError: the observation has the wrong shape or is not finite, ``agent_id`` is unknown, or it
-                or ``neighbours`` is missing when required, or the agents talk through boards.
+            ModelError: the observation has the wrong shape or is not finite, ``agent_id`` is unknown, or it,
+                the mask or ``neighbours`` is missing when required, or the agents talk through boards.
             ActionError: the mask allows no action or does not match the action space.
         """
         if self.has_boards:
             raise ModelError("act: the agents read each other's notes. Pass all observations to actions")
         index = 0 if self.team is None else self._agent_index(self.team, agent_id)
-        spaces = self._spaces_for(agent_id)
+        spaces = None if self.team is None else self.team.own_spaces
+        if spaces is not None and agent_id is None and not spaces.same_actions:
+            raise ModelError("the agents have different action spaces, so act needs agent_id")
         row, mask = self._to_network_input(observation, agent_id, index, spaces)
         if self.team is not None and self.team.neighbours is not None:
             row = self._with_neighbours(self.team, index, row, neighbours)
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
-        elif spaces is not None and spaces.masked and not isinstance(observation, Mapping):
-            warn_once(
-                "act() got no action mask, so it may choose invalid actions. Pass the whole observation"
+        elif self._lacks_mask(observation, agent_id):
+            raise ModelError(
+                "the agent was trained with action masks, so act needs one. Pass it as action_mask, or pass "
+                f"the whole observation if that has an {MASK!r}"
             )
         agents = None if self.team is None else [index]
         masks = None if mask is None else mask[None, None]
@@ -472,16 +489,17 @@ class JointPolicy:
                 present[0, other] = True
         return team.network_inputs(rows, present=present)[0, index]
 
-    def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
-        """Return the agents' own spaces, or None if they are not stored or would need an ``agent_id``."""
-        spaces = None if self.team is None else self.team.own_spaces
-        if spaces is None or agent_id is not None or spaces.same_actions:
-            return spaces
-        warn_once(
-            "act() was called without agent_id, but the agents have different action spaces, so the action "
-            "may be invalid for this agent. Pass agent_id"
-        )
-        return None
+    def _lacks_mask(self, observation: Any, agent_id: Hashable | None) -> bool:
+        """Return whether the agent had masks in training, and its observation holds none."""
+        team = self.team
+        if (
+            team is None
+            or team.own_spaces is None
+            or (isinstance(observation, Mapping) and MASK in observation)
+        ):
+            return False
+        had_masks = bool(team.masked_agents) if agent_id is None else str(agent_id) in team.masked_agents
+        return had_masks or (team.own_spaces.masked and not isinstance(observation, Mapping))
 
     def _to_network_input(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None

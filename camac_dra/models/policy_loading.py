@@ -40,13 +40,12 @@ from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
 from camac_dra.utils.config.code_settings import (
     Trust,
-    is_within,
     stored_config,
     untrusted_code,
     with_loaded_code_trusted,
 )
 from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import import_callable, with_placeholders
+from camac_dra.utils.config.config_loader import import_callable, is_within, with_placeholders
 from camac_dra.utils.config.validation import plain, plain_settings
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
@@ -167,6 +166,7 @@ def load_policy_for(
     assert policy.team is not None
     assert policy.config is not None
     new_team = replace(PolicyMapping.of(env), pauses_absent_agents=policy.team.pauses_absent_agents)
+    new_team = replace(new_team, masked_agents=policy.team.masked_agents)
     differing = policy.team.differences(new_team)
     if not differing:
         return _with_topology(policy, problem, path)

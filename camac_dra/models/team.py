@@ -42,6 +42,7 @@ class PolicyMapping:
     neighbours: Neighbours | None = None  # (N, M) padded with -1; their observations are rows of the input
     # Whether an absent agent's GRU stands still. False if our own trainer of an earlier release trained it.
     pauses_absent_agents: bool = field(default=False, compare=False)
+    masked_agents: frozenset[str] = field(default=frozenset(), compare=False)  # had action masks in training
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
@@ -86,6 +87,7 @@ class PolicyMapping:
             AgentSpaces.of(agent_ids, env.spaces) if third_party else None,
             **additions,
             pauses_absent_agents=True,
+            masked_agents=env.masked_agents if third_party else frozenset(),
         )
 
     @property
@@ -190,6 +192,7 @@ class PolicyMapping:
             "state_size": self.state_size,
             "pauses_absent_agents": self.pauses_absent_agents,
             **({} if self.neighbours is None else {"neighbours": [list(row) for row in self.neighbours]}),
+            **({"masked_agents": sorted(self.masked_agents)} if self.masked_agents else {}),
         }
 
     @classmethod
@@ -217,6 +220,7 @@ class PolicyMapping:
             int(description.get("state_size", 0)),
             None if neighbours is None else tuple(tuple(map(int, row)) for row in neighbours),
             bool(description.get("pauses_absent_agents", False)),
+            frozenset(map(str, description.get("masked_agents", ()))),
         )
 
 

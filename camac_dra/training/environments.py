@@ -11,6 +11,8 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import pool_capacities
 from camac_dra.environment.dynamics_api import dynamics_class
+from camac_dra.environment.foreign.mask_sources import check_observed_masks
+from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.factory import has_boards, warn_unused_settings
@@ -89,11 +91,13 @@ def check_training_setup(
 
     def check(variant: Config) -> PolicyMapping:
         with closing(vector_factory(variant)(1, config.training.seed)) as env:
-            mapping = PolicyMapping.of(env, config.training.policies)
-            learner(config, team or mapping)  # raises if the learner does not support the problem
+            # Raises if the learner does not support the problem.
+            learner(config, team or PolicyMapping.of(env, config.training.policies))
             _check_summed_rewards(configured, learner)
             task_for(configured, probe=False).check_env(env)
-        return mapping
+            if team is None and isinstance(env, TrainingView):
+                check_observed_masks(env.spaces, env.masked_agents)
+            return PolicyMapping.of(env, config.training.policies)  # with the masks that a reset has shown
 
     trained = check(config)
     _check_evaluation_variants(config, trained, check)

@@ -6,11 +6,12 @@ import math
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, suppress
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from enum import Enum
 from functools import cached_property
 from typing import Any
 
+from camac_dra.environment.foreign.training_view import MASKED
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.policy_loading import load_policy
@@ -23,6 +24,7 @@ from camac_dra.training.evaluation.overview import plan_preview, preview_due
 from camac_dra.training.evaluation.progress import validation_progress
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.third_party.own_end import check_payoff
 from camac_dra.training.evaluation.third_party.reuse import close_kept_instances
 from camac_dra.training.evaluation.workers.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.global_generators import (
@@ -46,7 +48,7 @@ from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.data_files import data_digests, option_digests
+from camac_dra.utils.data_files import input_digests
 from camac_dra.utils.errors import (
     ClusterError,
     ConfigurationError,
@@ -128,6 +130,7 @@ class TrainingLoop:
         self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._reward: float | None = None  # of the latest training episodes
         self._previews: list[tuple[int, Planned[dict[str, float]]]] = []  # unplayed, with their env steps
+        self._masked_agents: set[str] = set()  # that have had an action mask, in any process
         self._has_warned_of_cut_off = False
         self._is_rescored = False  # whether the restored scores were on another scale
         self._unsaved: Checkpoint | None = None  # of a recent iteration, for a stop signal
@@ -146,7 +149,7 @@ class TrainingLoop:
 
     @cached_property
     def _data_digests(self) -> dict[str, str]:
-        return data_digests(self.config) | option_digests(self.config)
+        return input_digests(self.config)
 
     # State
 
@@ -171,13 +174,14 @@ class TrainingLoop:
     def snapshot(self) -> Checkpoint:
         """Return a checkpoint of the current training state."""
         state = self.algorithm.get_training_state()
+        team = self.algorithm.team
         return Checkpoint(
             weights=state["learner"].pop("weights"),
             optimizers=state["learner"].pop("optimizers"),
             state={"algorithm": state, "global_generators": global_generators(), "data": self._data_digests},
             config=self._config_text,
             metrics=self.history.to_metrics(),
-            team=self.algorithm.team,
+            team=replace(team, masked_agents=team.masked_agents | self._masked_agents),
             iteration=self.algorithm.counters.iterations,
             env_steps=self.algorithm.counters.env_steps,
             score=self._current_score(),
@@ -227,9 +231,8 @@ class TrainingLoop:
         self._events = EventWriter(
             self._run.path, purge_step=counters.env_steps + 1 if counters.iterations else None
         )
-        chosen = self.config.model_dump(exclude_defaults=True, exclude={"training": {"name", "output_dir"}})
-        settings = {f"{part}.{name}": value for part in chosen for name, value in chosen[part].items()}
-        self._events.add_settings(settings, self._config_text, [f"evaluation/{self._curves.objective}"])
+        settings = self.config.model_dump(exclude={"training": {"name", "output_dir"}})
+        self._events.add_settings(settings, self._config_text)
         if self._is_rescored:
             rescore_checkpoints(self._run.checkpoints.folder, self.task.rescored)
         self._save()  # so that a checkpoint exists even if training fails
@@ -399,6 +402,13 @@ class TrainingLoop:
         if counters["iterations"] == before["iterations"]:
             time.sleep(IDLE_SECONDS)
             return
+        for episode in episodes:
+            for key in [key for key in episode if key.startswith(MASKED)]:
+                self._masked_agents.add(key.removeprefix(MASKED))
+                del episode[key]
+        if not before["episodes"]:
+            with suppress(OutOfTimeError):
+                check_payoff(self.config.environment, episodes)
         rate = (counters["agent_steps"] - before["agent_steps"]) / (time.perf_counter() - started)
         row = iteration_row(result, counters, episodes)
         self.history.add_iteration(row, episodes)

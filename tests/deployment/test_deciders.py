@@ -24,6 +24,7 @@ from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.models.team import PolicyMapping
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.online_learning import learns_online
 from camac_dra.utils.config.config_loader import build_config
@@ -141,14 +142,12 @@ NETWORKS = {
     "communication": (None, {**GRAPH, "model.type": "communication"}, None),
     "communication_subclass": (None, {**GRAPH, **named(Communication)}, None),
     "communication_subclass_without_graph": (None, {**GROUPED, **named(Communication)}, None),
-    "communication_with_own_outputs": (None, {**GRAPH, **named(Reversed)}, None),
     "own_messages": (None, {**GRAPH, **named(Chorus)}, None),
     "own_messages_continuous": (
         None,
         {**GRAPH, **named(Chorus), "environment.action_type": "continuous"},
         None,
     ),
-    "own_messages_with_another_forward": (None, {**GRAPH, **named(Negated)}, None),
     "choice": ("edge", USERS, None),
     "choice_subclass": ("edge", {**USERS, **named(Choice)}, None),
     "auction": ("cloud", {}, None),
@@ -212,7 +211,6 @@ def test_hosts_request_what_evaluation_requests_or_the_configuration_is_refused(
         ("communication_subclass", "per_agent", "nobody"),
         ("own_messages", "shared", "neighbours"),
         ("own_messages_continuous", "shared", "neighbours"),
-        ("own_messages_with_another_forward", "shared", "nobody"),
         ("forecast_subclass", "per_agent", "everyone"),
     ],
 )
@@ -252,6 +250,15 @@ def test_ppo_refuses_a_network_whose_loss_would_miss_the_messages_to_everyone(mo
     monkeypatch.setattr(ChorusDecider, "audience", "everyone")
     with pytest.raises(ConfigurationError, match="messages to everyone need a Learner"):
         random_policy("own_messages")
+
+
+@pytest.mark.parametrize("network", [Reversed, Negated])
+def test_a_decider_that_disagrees_with_forward_is_refused_but_its_network_is_evaluated(network, monkeypatch):
+    monkeypatch.setitem(NETWORKS, "faulty", (None, {**GRAPH, **named(network)}, None))
+    config, policy = random_policy("faulty")
+    with pytest.raises(ModelError, match="decider and its forward give different outputs"):
+        policy.decider()
+    assert np.isfinite(task_for(config).score(policy, 1, 0)[1])
 
 
 def test_an_unknown_audience_is_refused(monkeypatch):

@@ -386,7 +386,7 @@ def test_baseline_sees_the_environment_and_its_common_infos():
     ("step", "message"),
     [
         (("az", {"a": 0}, {}, {}), "'z', which is not in possible_agents"),
-        (("a", {"A": 1}, {}, {}), "no entry for agent 'a'. They contain the unknown key 'A'"),
+        (("a", {"A": 1}, {}, {}), "rewards have the key 'A', which is not in possible_agents"),
         (("a", {"a": np.nan}, {}, {}), "reward of 'a' must be one finite"),
         (("a", [1, 2], {}, {}), "rewards must be a dict keyed by agent"),
         (("a", {"a": 0}, {}), r"Scripted.step\(\) must return .* got 4 values"),

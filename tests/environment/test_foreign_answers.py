@@ -174,17 +174,19 @@ def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
         (1, {"observations": {"a": [0, 0]}}, "no observation for 'b', but that agent must act"),
         (1, {"observations": np.zeros((2, 2))}, "observations must be a dict keyed by agent"),
         (1, {"rewards": 1.0}, "rewards must be a dict keyed by agent, got 1.0"),
-        (1, {"rewards": {"a": 1.0, "B": 1.0}}, "rewards have no entry for agent 'b'.* unknown key 'B'"),
+        (1, {"rewards": {"a": 1.0, "B": 1.0}}, "rewards have the key 'B', which is not in possible_agents"),
         (
             1,
             {"rewards": {"__all__": 1.0}},
-            "rewards have no entry for agent 'a'.* unknown key '__all__'",
+            "rewards have the key '__all__'",
         ),
+        (1, {"rewards": {"a": 1.0, "b": 1.0, "__common__": 2.0}}, "rewards have the key '__common__'"),
+        (1, {"truncations": {"a": False, "b": False, "c": True}}, "truncations have the key 'c'"),
         (1, {"terminations": False}, "terminations must be a dict keyed by agent, got False"),
         (
             1,
             {"terminations": {0: True, 1: True}},
-            "terminations have no entry for agent 'a'.* unknown key 0",
+            "terminations have the key 0",
         ),
         (1, {"truncations": {"b": np.zeros(2, bool)}}, "truncations must be True or False, .* for 'b'"),
         (1, {"truncations": {"b": "False"}}, "truncations must be True or False, got 'False' for 'b'"),
@@ -194,6 +196,34 @@ def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
 def test_malformed_results_are_rejected(step: int, changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{message}.*step {step} of the episode"):
         run_episode({step: changes})
+
+
+@pytest.mark.parametrize("is_parallelizable", [False, True])
+def test_a_games_reward_for_no_agent_is_rejected(is_parallelizable: bool) -> None:
+    class Paid(pytest.importorskip("pettingzoo").AECEnv):
+        metadata: Any = {"is_parallelizable": is_parallelizable}  # noqa: RUF012
+        render_mode = None
+        observation_space, action_space = Scripted({}).observation_space, Scripted({}).action_space
+
+        def __init__(self) -> None:
+            self.agents = self.possible_agents = ["a", "b"]
+
+        def reset(self, **options: Any) -> None:
+            self.agent_selection = "a"
+            self.infos = {"a": {}, "b": {}}
+            self.terminations = self.truncations = self._cumulative_rewards = {"a": 0, "b": 0}
+
+        def observe(self, agent: str) -> np.ndarray:
+            return np.zeros(2)
+
+        def step(self, action: int) -> None:
+            self.rewards = {"a": 0.0, "b": 0.0, "team": float(self.agent_selection == "a")}
+            self.agent_selection = "b"
+
+    env = ForeignVectorEnvironment(Paid)
+    env.reset()
+    with pytest.raises(ConfigurationError, match="rewards have the key 'team'"):
+        env.step(NOTHING)
 
 
 def test_possible_agents_must_be_unique() -> None:
@@ -211,9 +241,7 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
     [
         ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": np.nan}}}, 4.0, "reward of 'b' .* counts as 0"),
         ({1: {"rewards": {"a": 1.0}}, 2: {"rewards": {"b": 1.0}}}, 4.0, "'b' acted but has no entry"),
-        ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 2.0}}}, 6.0, "'team' in the rewards is ignored"),
         ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is a string"),
-        ({1: {"truncations": {"a": False, "b": False, "c": True}}}, 6.0, "'c' in the truncations is ignored"),
         ({3: {"observations": {}}}, 6.0, "'a' was truncated without a final observation"),
         ({1: B_LEAVES | {"observations": {"a": [0, 0], "b": 0}}}, 4.0, "absent agent 'b' does not match"),
         (
@@ -244,6 +272,8 @@ def test_recoverable_api_violations_produce_a_single_warning(
         ({1: {"observations": {"a": np.zeros((1, 2)), "b": (0, 1), "common": "any"}, "infos": None}}, 6.0),
         ({1: B_LEAVES | {"observations": {"a": [0, 0]}}, 2: {"rewards": {"a": 1.0, "b": 0}}}, 4.0),
         ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 9.0),
+        ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 0.0}}}, 6.0),
+        ({1: {"truncations": {"a": True, "b": True, "team": True}}}, 2.0),
         ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 8.0),
         ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),
     ],

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import logging
 from dataclasses import replace
 from typing import ClassVar
 
@@ -22,7 +21,6 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.ppo import PPO
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.file_handler import json_bytes
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
@@ -246,16 +244,14 @@ def test_observation_outside_the_space_is_rejected(observation, agent, message):
         policy.act(observation, agent)
 
 
-def test_act_uses_the_common_action_space_when_the_agents_own_space_is_unknown(caplog):
+def test_act_uses_the_common_action_space_when_the_agents_own_space_is_unknown():
     own_actions = [spaces.Discrete(2, start=10), spaces.Discrete(5)]
     policy, _ = policy_and_environment([UNIT] * 2, own_actions)
     old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)
     common = policy.act([0.2, 0.9], 1)
     assert old.act([0.2, 0.9], 0) == common
-    warn_once.cache_clear()
-    with caplog.at_level(logging.WARNING):
-        assert policy.act([0.2, 0.9]) == common
-    assert "without agent_id" in caplog.text
+    with pytest.raises(ModelError, match="different action spaces, so act needs agent_id"):
+        policy.act([0.2, 0.9])
 
 
 def test_action_spaces_of_agents_are_compared_before_padding():

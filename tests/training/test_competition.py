@@ -24,7 +24,7 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.studies import benchmark, search
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.reporting.progress import Display
 from tests.environment.other_apis import HERE
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train
@@ -200,10 +200,9 @@ def test_heuristic_policy_is_rejected_in_a_third_party_environment(capsys):
     assert "--policy: random" in capsys.readouterr().err
 
 
-def test_acting_without_the_action_mask_warns(caplog):
+def test_acting_without_the_action_mask_is_refused():
     policy = make_algorithm(build_config("tictactoe", {"training.total_envs": 1})).joint_policy()
     board = np.zeros((3, 3, 2), np.int8)
     policy.act({"observation": board, "action_mask": np.ones(9, np.int8)}, "player_1")
-    assert "no action mask" not in caplog.text
-    policy.act(board, "player_1")
-    assert "no action mask" in caplog.text
+    with pytest.raises(ModelError, match="trained with action masks"):
+        policy.act(board, "player_1")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -10,14 +11,20 @@ import pytest
 
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.cut_off import CutOff
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party import own_end
 from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.experiment import Experiment
+from camac_dra.training.training_loop import TrainingLoop
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.reporting.progress import Display
+from tests.environment.test_foreign_answers import Scripted
 from tests.training.gate import STEPS, gate_config
+from tests.training.test_foreign_training import foreign
 
 
 def run(folder: Path, end: str, limit: int) -> tuple[dict, str, str]:
@@ -93,6 +100,30 @@ def test_the_search_for_an_own_end_takes_a_fixed_number_of_steps(
         monkeypatch.setattr(own_end, name, value)
     factory = ForeignFactory("tests.training.gate.Gate", {"config": {"end": "terminated"}}, 1)
     assert own_end.find_cut_off(factory, 3, 3) == CutOff(3, 3, 1, length is not None, length)
+
+
+class Paying(Scripted):
+    """Pays both agents the three ``rewards``, one per step."""
+
+    def __init__(self, rewards: list[float]) -> None:
+        super().__init__({step: {"rewards": dict.fromkeys("ab", r)} for step, r in enumerate(rewards, 1)})
+
+    def close(self) -> None:
+        pass
+
+
+@pytest.mark.parametrize(
+    ("rewards", "limit", "is_refused"),
+    [([-0.1, -0.1, 5], 2, True), ([0, 1, 0], 1, True), ([-0.1, -0.1, 5], 3, False), ([1, 2, 3], 1, False)],
+)
+def test_training_stops_if_all_episodes_are_cut_off_before_their_payoff(
+    rewards: list[float], limit: int, is_refused: bool, tmp_path: Path
+) -> None:
+    config = foreign(tmp_path, f"{__name__}.Paying", limit, environment__factory_options={"rewards": rewards})
+    loop = TrainingLoop(config, make_algorithm(config), None, Display())
+    refusal = pytest.raises(ConfigurationError, match=r"before its payoff\. .* take up to 3 steps")
+    with refusal if is_refused else nullcontext():
+        loop.iterate()
 
 
 def test_a_turn_based_game_is_cut_off_only_before_its_end() -> None:

@@ -19,7 +19,6 @@ from camac_dra.training.evaluation.third_party.reuse import exclusive_episodes, 
 from camac_dra.training.evaluation.workers.own_workers import EvaluationWorker
 from camac_dra.training.evaluation.workers.spreading import current_queue, dispatch, spreading
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.rllib_apis import Matching
 from tests.training.gate import gate_config
@@ -103,11 +102,9 @@ class Listed(Matching):
         self.day = ["monday", "tuesday"][config.vector_index]
 
 
-def test_simulator_that_looks_its_index_up_is_still_evaluated(caplog: pytest.LogCaptureFixture) -> None:
-    warn_once.cache_clear()
-    result = run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.Listed", {}, 4), 3, 0)
-    assert len(result.reward) == 3
-    assert caplog.text.count("so they all get 0") == 1
+def test_simulator_that_cannot_look_its_index_up_is_refused() -> None:
+    with pytest.raises(ConfigurationError, match=r"IndexError.*vector_index, take a remainder"):
+        run_policy(RandomPolicy(), ForeignFactory(f"{__name__}.Listed", {}, 4), 3, 0)
 
 
 class ListedOnReset(Matching):

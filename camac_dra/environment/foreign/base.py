@@ -88,6 +88,11 @@ class ThirdPartyEnvironment(ABC):
         """
 
     @property
+    def masked_agents(self) -> frozenset[str]:
+        """The ids of the agents for which the environment has given an action mask so far."""
+        return frozenset()
+
+    @property
     def states(self) -> np.ndarray | None:
         """The global state of each environment, (B, S) float32; None if ``state_size`` is 0."""
         return None

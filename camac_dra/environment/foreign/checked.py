@@ -8,6 +8,7 @@ Axes: N agents.
 
 from __future__ import annotations
 
+import inspect
 import math
 import traceback
 from collections.abc import Callable, Hashable, Mapping, Set
@@ -20,7 +21,18 @@ import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.conversions import TurnBasedGame
-from camac_dra.environment.foreign.gymnasium_envs import ALL_AGENTS, DictEnvironment, GymnasiumEnvironment
+from camac_dra.environment.foreign.gymnasium_envs import (
+    ALL_AGENTS,
+    OLD_GYM,
+    DictEnvironment,
+    GymnasiumEnvironment,
+)
+from camac_dra.environment.foreign.mask_sources import (
+    agent_part,
+    as_mask,
+    find_mask_method,
+    mask_entries,
+)
 from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
@@ -58,11 +70,12 @@ def possible_agents(env: Any) -> list[Hashable]:
     missing = [name for name in _METHODS if not callable(getattr(env, name, None))]
     names = list(getattr(env, "possible_agents", ()))
     if missing or not names:
+        is_like_gym = "action_space" in missing and hasattr(env, "action_space")
+        fault = "its spaces as attributes" if is_like_gym else f"no {', '.join(missing) or 'possible_agents'}"
         raise ConfigurationError(
-            f"{kind} has no {', '.join(missing) or 'possible_agents'}. The environment must be a ParallelEnv "
-            "or AECEnv (PettingZoo) that lists all its agents in possible_agents, a MultiAgentEnv (RLlib), "
-            "a Gymnasium environment with a Tuple or Dict of spaces, or a VMAS environment from a factory "
-            "that requires num_envs"
+            f"{kind} has {fault}. The environment must be a ParallelEnv or AECEnv (PettingZoo) that lists "
+            "all its agents in possible_agents, a MultiAgentEnv (RLlib), a gymnasium.Env with a Tuple or "
+            f"Dict of spaces, or a VMAS environment from a factory that requires num_envs. {OLD_GYM}"
         )
     texts = [str(name) for name in names]
     if len(set(texts)) < len(texts):
@@ -83,26 +96,35 @@ def remove_redundant_wrappers(env: Any) -> None:
     PettingZoo's validation wrappers are removed, because this module makes the same checks. PettingZoo's
     AEC-to-parallel wrapper is also stopped from computing an unused observation on every turn. Together,
     these changes reduce the time per step by 40 %. That wrapper collects all agents' observations before it
-    returns them, so they are copied, in case ``observe()`` reuses one array.
+    returns them, so they are copied, in case ``observe()`` reuses one array. It passes on only the agents'
+    rewards, so each turn is checked for others.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKING_WRAPPERS:
             env.aec_env = env.aec_env.env
         env.aec_env.last = partial(env.aec_env.last, observe=False)
         env.aec_env.observe = partial(_observe_copy, env.aec_env.observe)
+        env.aec_env.step = partial(_checked_turn, env.aec_env.step, env.unwrapped, set(env.possible_agents))
 
 
 def close_environment(env: Any) -> None:
     """Close an environment, and let it be freed without waiting for the garbage collector."""
     env.close()
     if type(env).__name__ == "aec_to_parallel_wrapper":
-        for method in ("last", "observe"):  # reference cycles from `remove_redundant_wrappers`
+        for method in ("last", "observe", "step"):  # reference cycles from `remove_redundant_wrappers`
             vars(env.aec_env).pop(method, None)
 
 
 def _observe_copy(observe: Callable[[Hashable], Any], agent: Hashable) -> Any:
     observation = observe(agent)
     return observation.copy() if type(observation) is np.ndarray else copy_data(observation)
+
+
+def _checked_turn(step: Callable[[Any], None], game: Any, names: Set[Hashable], action: Any) -> None:
+    step(action)
+    for key in game.rewards.keys() - names:
+        if not _is_zero(game.rewards[key]):
+            raise _unknown_key_error("rewards", key, game.possible_agents)
 
 
 @dataclass(slots=True)
@@ -140,6 +162,7 @@ class CheckedEnvironment:
         infos: the latest raw infos.
         rows: (N, *observation_shape), each agent's latest observation in the common space.
         masks: (N, A) bool, each agent's action mask; None for continuous actions.
+        masked_agents: names of the agents for which the environment has ever given a mask.
     """
 
     def __init__(self, env: Any, spaces: CommonSpaces, max_steps: int | None) -> None:
@@ -157,11 +180,13 @@ class CheckedEnvironment:
         self.infos: ByAgent = {}
         self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), spaces.observation.dtype)
         self.masks = None if spaces.masks is None else spaces.masks.copy()
+        self.masked_agents: set[Hashable] = set()
+        inner = env.env if isinstance(env, GymnasiumEnvironment) else getattr(env, "aec_env", None)
+        self._mask_method = find_mask_method(env, inner, getattr(env, "unwrapped", None))
         self._generators = OwnGenerators(env)
         self._spaces = spaces
         self._max_steps = max_steps
         self._index = {name: index for index, name in enumerate(spaces.names)}
-        self._has_masks = False  # `masks` needs no update until the first mask appears
         self._observed: list[Hashable] = []  # agents whose latest observations are used in training
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
@@ -259,20 +284,17 @@ class CheckedEnvironment:
             result = getattr(self.env, method)(*args, **kwargs)
         except Exception as error:  # third-party code may raise anything
             raise call_failed(self.env, method, error) from error
-        if not isinstance(result, (tuple, list)):
+        is_sequence = isinstance(result, (tuple, list))
+        if not is_sequence or len(result) != len(expected):
+            got = f"{len(result)} values" if is_sequence else f"a single {type(result).__name__}"
             raise ConfigurationError(
-                f"{self._describe_contract(method)}, got a single {type(result).__name__}"
+                f"{_class_name(self.env)}.{method}() must return {', '.join(expected[:-1])} and "
+                f"{expected[-1]}, got {got}. {OLD_GYM}"
             )
-        if len(result) != len(expected):
-            raise ConfigurationError(f"{self._describe_contract(method)}, got {len(result)} values")
         for part in result:
             if not isinstance(part, dict):
                 return [_check_mapping(name, part) for name, part in zip(expected, result, strict=True)]
         return result
-
-    def _describe_contract(self, method: str) -> str:
-        *first, last = _RESULT_FIELDS[method]
-        return f"{_class_name(self.env)}.{method}() must return {', '.join(first)} and {last}"
 
     def _listed_agents(self) -> list[Hashable]:
         """Return ``env.agents`` in the order of ``possible_agents``."""
@@ -288,7 +310,8 @@ class CheckedEnvironment:
         for name in agents:
             if name not in self._index:
                 raise ConfigurationError(
-                    f"env.agents contains {name!r}, which is not in {self._describe_agents()}"
+                    f"env.agents contains {name!r}, which is not in possible_agents "
+                    f"{describe_value(list(self._index))}"
                 )
         return [name for name in self._index if name in listed]
 
@@ -308,7 +331,7 @@ class CheckedEnvironment:
         if num_rewarded < len(rewards):
             self._add_other_rewards(earned, rewards, set(playing))
         if num_rewarded < len(playing) and not rewards.keys() >= set(self.present):
-            name = self._first_missing(rewards)
+            name = next(name for name in self.present if name not in rewards)
             self._warn("no reward", f"{name!r} acted but has no entry in the rewards; its reward is set to 0")
         return earned
 
@@ -332,8 +355,7 @@ class CheckedEnvironment:
             if name in playing or _is_zero(reward):
                 continue
             if name not in self._index:
-                self._report_unknown("rewards", name, rewards)
-                continue
+                raise _unknown_key_error("rewards", name, list(self._index))
             try:
                 earned[self._index[name]] = self._parse_reward(name, reward)
             except ConfigurationError as error:  # such as NaN, as a placeholder
@@ -362,6 +384,7 @@ class CheckedEnvironment:
     def _flagged_agents(self, label: str, flags: ByAgent) -> set[Hashable]:
         """Return the keys whose value is true in ``flags``, a step's terminations or truncations dict."""
         flagged = set()
+        unknown = []  # harmless only if all acting agents are flagged too
         for name, flag in flags.items():
             if flag is False or flag is None:
                 continue
@@ -375,7 +398,9 @@ class CheckedEnvironment:
             if name in self._index or name == ALL_AGENTS:
                 flagged.add(name)
             else:
-                self._report_unknown(label, name, flags)
+                unknown.append(name)
+        if unknown and ALL_AGENTS not in flagged and not flagged.issuperset(self.present):
+            raise _unknown_key_error(label, unknown[0], list(self._index))
         return flagged
 
     # Observations
@@ -390,7 +415,8 @@ class CheckedEnvironment:
             acting: the agents that act in the next step. Their policies need their observations.
             cut: the agents that were just truncated. Their observations are needed to bootstrap values.
         """
-        if self._has_masks or not self._spaces.keeps_observations or not self._copy_observations():
+        may_be_plain = self._spaces.keeps_observations and not (self.masked_agents or self._mask_method)
+        if not may_be_plain or self._common_masks() or not self._copy_observations():
             self._convert_observations(acting, cut)
         self._observed = acting + cut + self.present
 
@@ -402,7 +428,7 @@ class CheckedEnvironment:
             value = self.observations.get(name)
             if type(value) is not np.ndarray or value.dtype != rows.dtype or value.shape != shape:
                 return False
-            if _contains_mask(self.infos.get(name)):
+            if mask_entries(self.infos.get(name)):
                 return False
             rows[index] = value
         return True
@@ -410,6 +436,8 @@ class CheckedEnvironment:
     @np.errstate(over="ignore")  # a number beyond float32 is rejected afterwards
     def _convert_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
         self._check_complete(acting, cut)
+        needed = {*acting, *cut}
+        unmasked = []
         for name, observation in self.observations.items():
             index = self._index.get(name)
             if index is None:
@@ -417,12 +445,19 @@ class CheckedEnvironment:
             info = self.infos.get(name)
             try:
                 self._spaces.fill(self.rows[index], index, observation)
-                if self._has_masks or _contains_mask(info) or _contains_mask(observation):
+                if _contains_mask(info) or _contains_mask(observation):
                     self._read_mask(index, observation, info)
+                    continue
+                if name in self.masked_agents:  # its previous mask has expired
+                    self._read_mask(index, None, None)
+                if name in needed:
+                    unmasked.append(name)
             except ConfigurationError:
-                if name in acting or name in cut:
+                if name in needed:
                     raise
                 self._warn("unused", f"the observation of absent agent {name!r} does not match its space")
+        if self.masks is not None and unmasked:
+            self._read_other_masks(unmasked)
 
     def _check_complete(self, acting: list[Hashable], cut: list[Hashable]) -> None:
         for name in acting:
@@ -441,9 +476,28 @@ class CheckedEnvironment:
     def _read_mask(self, index: int, observation: Any, info: Any) -> None:
         if self.masks is not None:
             self.masks[index] = self._spaces.mask_of(index, observation, info)
-            self._has_masks = True
+            self.masked_agents.add(self._spaces.names[index])
         elif _contains_mask(info):
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
+
+    def _common_masks(self) -> list[tuple[str, Any]]:
+        """Return the masks that are not in an agent's own info, with their keys."""
+        entries = mask_entries(self.infos) + mask_entries(self.infos.get("__common__"))
+        return [(key, value) for key, value in entries if key not in self._index]
+
+    def _read_other_masks(self, agents: list[Hashable]) -> None:
+        """Set the masks of ``agents``, which have no ``action_mask``, from the first of the other sources."""
+        common = self._common_masks()
+        if self._mask_method is not None:
+            common += _call_mask_method(self.env, self._mask_method, agents)
+        for name in agents:
+            index = self._index[name]
+            space = self._spaces.own_actions[index]
+            for key, value in mask_entries(self.infos.get(name)) + common:
+                mask = as_mask(key, agent_part(value, self._spaces.names, index, space), space)
+                if mask is not None:
+                    self._read_mask(index, None, {MASK: mask})
+                    break
 
     def check_finite(self) -> None:
         """Check that ``rows`` is finite. An absent agent's observation that is not is replaced with zeros.
@@ -462,28 +516,6 @@ class CheckedEnvironment:
             self._warn("cleared", f"the observation of absent agent {name!r} is not finite and is set to 0")
 
     # Messages
-
-    def _report_unknown(self, label: str, key: Hashable, entries: ByAgent) -> None:
-        """Report that the environment returned a dict, ``entries``, with a ``key`` that names no agent.
-
-        If ``entries`` has a value for every agent that acted, the extra key only causes a warning. Otherwise
-        the key may be a misspelt agent name, so a `ConfigurationError` is raised.
-        """
-        if any(name not in entries for name in self.present):
-            raise ConfigurationError(
-                f"the {label} have no entry for agent {self._first_missing(entries)!r}. They contain the "
-                f"unknown key {key!r}. Use only keys from {self._describe_agents()}"
-            )
-        self._warn(
-            label,
-            f"the key {key!r} in the {label} is ignored, because it is not in {self._describe_agents()}",
-        )
-
-    def _first_missing(self, entries: ByAgent) -> Hashable:
-        return next(name for name in self.present if name not in entries)
-
-    def _describe_agents(self) -> str:
-        return f"possible_agents {describe_value(list(self._index))}"
 
     def _warn(self, kind: str, message: str) -> None:
         """Log ``message`` as a warning, at most once per ``kind`` of problem, however many agents have it."""
@@ -506,6 +538,27 @@ def call_failed(env: Any, method: str, error: Exception) -> ConfigurationError:
     )
 
 
+def _call_mask_method(env: Any, method: Callable[..., Any], agents: list[Hashable]) -> list[tuple[str, Any]]:
+    """Return a method's name with its masks. If it has a parameter, it is called for each of ``agents``."""
+    name = method.__name__
+    try:
+        if inspect.signature(method).parameters:
+            return [(f"{name}()", {agent: method(agent) for agent in agents})]
+        masks = method()
+    except Exception as error:  # third-party code may raise anything
+        raise call_failed(env, name, error) from error
+    if type(env).__name__ == "aec_to_parallel_wrapper" and not isinstance(masks, Mapping):
+        raise ConfigurationError(f"{name}() must take the agent, since all agents act in the same step")
+    return [(f"{name}()", masks)]
+
+
+def _unknown_key_error(label: str, key: Hashable, names: list[Hashable]) -> ConfigurationError:
+    return ConfigurationError(
+        f"the {label} have the key {key!r}, which is not in possible_agents {describe_value(names)}. "
+        "Give its value to the agents that it concerns or, if it only repeats theirs, move it to the infos"
+    )
+
+
 def _check_mapping(label: str, part: Any) -> ByAgent:
     """Check that ``part``, one element of the tuple from ``reset`` or ``step``, is a mapping, and return it.
 
@@ -520,7 +573,7 @@ def _check_mapping(label: str, part: Any) -> ByAgent:
 
 
 def _contains_mask(container: Any) -> bool:
-    return hasattr(container, "keys") and MASK in container
+    return hasattr(container, "keys") and container.get(MASK) is not None
 
 
 def _is_zero(reward: Any) -> bool:

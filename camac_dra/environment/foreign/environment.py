@@ -133,6 +133,11 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         )
 
     @property
+    def masked_agents(self) -> frozenset[str]:
+        """The ids of the agents for which the environment has given an action mask so far."""
+        return frozenset(str(name) for copy in self.copies for name in copy.masked_agents)
+
+    @property
     def returning(self) -> np.ndarray:
         """A mask (B, N) of the present agents that were terminated or truncated after their last action."""
         return np.array([[name in copy.returning for name in self._names] for copy in self.copies])

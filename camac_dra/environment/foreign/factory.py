@@ -37,7 +37,7 @@ from camac_dra.environment.foreign.placements import (
 )
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
-from camac_dra.utils.config.validation import plain, warn_once
+from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
 from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
@@ -174,20 +174,8 @@ class ForeignFactory:
         self, placements: Sequence[Placement], for_spaces: Placement, index: int | None
     ) -> Any:
         placement = for_spaces if index is None else placements[index % len(placements)]
-        try:
-            with placed(placement):
-                return self.make()
-        except ConfigurationError as error:
-            is_reserved = placement.vector_index in RESERVED and self.takes_indices
-            if not (is_reserved and isinstance(error.__cause__, LookupError | FileNotFoundError)):
-                raise
-        with placed(Placement()):  # as in earlier releases, for a simulator that looks its index up
-            env = self.make()
-        warn_once(
-            f"{SETTING}: {self.path} fails on the vector_index of instances outside training, which starts "
-            f"at {RESERVED.start}, so they all get 0. To give each its own, take a remainder of the index"
-        )
-        return env
+        with placed(placement):
+            return self.make()
 
     @property
     def takes_indices(self) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
 import gymnasium
+import numpy as np
 from gymnasium import spaces
 from gymnasium.wrappers import PassiveEnvChecker
 
@@ -18,6 +19,7 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 ALL_AGENTS = "__all__"  # RLlib's key among terminations and truncations
+OLD_GYM = "For a simulator of the old gym library, use the wrapper in docs/environments.md#old-gym"
 MAX_IDLE_STEPS = 100_000  # in a row, in which no agent acts
 SHORT_WAIT = 1_000  # idle steps after the last agent, once a longer wait has been in vain
 _LONG_WAIT = f"all agents have been done for {SHORT_WAIT:,} steps; waiting up to {MAX_IDLE_STEPS:,} for one"
@@ -86,23 +88,31 @@ class TupleEnvironment(GymnasiumEnvironment):
             raise ConfigurationError(
                 "a Gymnasium environment must have a Tuple of observation spaces and a Tuple of action "
                 "spaces, with one entry per agent, or two Dicts keyed by agent, got "
-                f"{env.observation_space} and {env.action_space}"
+                f"{env.observation_space} and {env.action_space}. {OLD_GYM}"
             )
         super().__init__(env, [f"agent_{index}" for index in range(len(actions))], observations, actions)
 
     def reset(self, seed: int | None = None) -> tuple[ByAgent, ByAgent]:
         """Start an episode, and return the observations and infos by agent."""
-        observations, info = self.env.reset(seed=seed)
+        result = self.env.reset(seed=seed)
+        if not isinstance(result, tuple | list) or len(result) != 2 or isinstance(result[1], np.ndarray):
+            raise ConfigurationError(
+                f"expected observations and infos, got {describe_value(result)}. {OLD_GYM}"
+            )
+        observations, info = result
         self.agents = list(self.possible_agents)
         return self._by_agent("observations", observations), self._infos(info)
 
-    def step(self, actions: ByAgent) -> Step:
+    def step(self, actions: ByAgent) -> Any:
         """Advance by one step. An agent without an action, such as a finished one, gets a placeholder."""
         joint_action = tuple(
             actions[agent] if agent in actions else default_action(space)
             for agent, space in self._action_spaces.items()
         )
-        observations, rewards, terminated, truncated, info = self.env.step(joint_action)
+        result = self.env.step(joint_action)
+        if len(result) != 5:
+            return result  # for `CheckedEnvironment` to report
+        observations, rewards, terminated, truncated, info = result
         count = len(self.possible_agents)
         if _is_scalar(rewards):
             rewards = [rewards / count] * count

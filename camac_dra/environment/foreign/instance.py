@@ -21,7 +21,7 @@ from camac_dra.environment.foreign.checked import (
     possible_agents,
 )
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
-from camac_dra.environment.foreign.gymnasium_envs import DictEnvironment
+from camac_dra.environment.foreign.gymnasium_envs import OLD_GYM, DictEnvironment
 from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.seeding import preserved, seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
@@ -91,6 +91,7 @@ class Instance(CheckedEnvironment):
                 env = as_parallel(recipe.factory(index if plays else None), recipe.max_steps)
             except ConfigurationError as error:
                 _suggest_own_process(error, any(other._recipe is recipe for other in Instance._open))
+                _suggest_remainder(error, recipe)
                 raise
             self.spaces = recipe.spaces or _read_spaces(env)
             super().__init__(env, self.spaces, recipe.max_steps)
@@ -174,11 +175,7 @@ class Instance(CheckedEnvironment):
     def _add_advice(self, error: ConfigurationError) -> None:
         """Extend the message of an exception from the simulator's ``reset`` or ``step``."""
         _suggest_own_process(error, self._events_seen != Instance._events)
-        if self._recipe.has_reserved_indices and isinstance(error.__cause__, IndexError | FileNotFoundError):
-            error.args = (
-                f"{error}. If it looks up its vector_index, take a remainder: outside training, that index "
-                f"starts at {RESERVED.start}",
-            )
+        _suggest_remainder(error, self._recipe)
 
     def _count_event(self) -> None:
         Instance._events += 1
@@ -202,6 +199,18 @@ def _suggest_own_process(error: ConfigurationError, disturbed: bool) -> None:
         )
 
 
+def _suggest_remainder(error: ConfigurationError, recipe: Recipe) -> None:
+    """Extend the message of a failed lookup, if the instance's ``vector_index`` may have caused it."""
+    if recipe.has_reserved_indices and isinstance(error.__cause__, LookupError | FileNotFoundError):
+        error.args = (
+            f"{error}. If it looks up its vector_index, take a remainder: outside training, that index "
+            f"starts at {RESERVED.start}",
+        )
+
+
 def _read_spaces(env: Any) -> CommonSpaces:
     names = possible_agents(env)
-    return CommonSpaces(names, list(map(env.observation_space, names)), list(map(env.action_space, names)))
+    observations, actions = list(map(env.observation_space, names)), list(map(env.action_space, names))
+    if any(type(space).__module__.startswith("gym.") for space in observations + actions):
+        raise ConfigurationError(f"the spaces must come from gymnasium.spaces, not gym.spaces. {OLD_GYM}")
+    return CommonSpaces(names, observations, actions)

@@ -37,7 +37,7 @@ def possible_actions(name: Hashable, space: spaces.Space[Any], *sources: Any) ->
     sizes = choices(space)
     possible = [np.ones(size, bool) for size in sizes]
     for mask in masks_found:
-        parts = _split(space, mask)
+        parts = split_mask(space, mask)
         if not sizes or parts is None:
             raise ConfigurationError(
                 f"the {MASK!r} of {name!r} has shapes {_shapes(mask)}, which do not match the action space "
@@ -54,10 +54,10 @@ def component_masks(mask: Any) -> list[np.ndarray]:
     return [np.asarray(mask)]
 
 
-def _split(space: Any, mask: Any) -> list[np.ndarray] | None:
+def split_mask(space: Any, mask: Any) -> list[np.ndarray] | None:
     """Return the mask of each discrete component, or None if ``mask`` does not fit the space."""
     if isinstance(space, CONTAINERS) and (by_entry := _masks_by_entry(space, mask)) is not None:
-        found = [_split(part, by_entry.get(key)) for key, part in entries(space)]
+        found = [split_mask(part, by_entry.get(key)) for key, part in entries(space)]
         fitting = [parts for parts in found if parts is not None]
         return [part for parts in fitting for part in parts] if len(fitting) == len(found) else None
     sizes = choices(space)

@@ -25,7 +25,8 @@ CREATE = "create"
 OBSERVE = "observe"
 BASELINE = "baseline"
 _FIXED = ("spaces", "shows_rows", "turn_based", "discounts_own_moves")
-_CHANGING = ("present", "returning", "seed", "steps", "reward", "participants", "is_cut_off", "rows", "masks")
+_EPISODE = ("present", "returning", "seed", "steps", "reward", "participants", "is_cut_off")
+_CHANGING = (*_EPISODE, "rows", "masks", "masked_agents")
 _ORPHAN_SECONDS = 10.0  # after the parent's deadline
 
 

@@ -141,6 +141,7 @@ class ProcessInstance:
     ) -> None:
         """Begin to create the instance, which is ready after `wait`. Each call has ``timeout`` seconds."""
         self.present: list[Hashable] = []
+        self.masked_agents: set[Hashable] = set()
         self.seed: int | None = None
         self.steps = 0
         self._index = index

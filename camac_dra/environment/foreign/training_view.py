@@ -16,6 +16,8 @@ from camac_dra.environment.foreign.neighbours import Neighbours, graph_rows
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_api import StepResult
 
+MASKED = "masked/"  # in the metrics of a training episode, precedes the id of each of the `masked_agents`
+
 
 class TrainingView:
     """Wraps a third-party environment for training. Evaluation uses the environment itself.
@@ -82,6 +84,8 @@ class TrainingView:
         if result.final_observations is not None:
             remaining = (result.active & ~result.terminated)[result.done]  # had the episodes gone on
             result.final_observations = self._convert(result.final_observations, remaining)
+            masked = {f"{MASKED}{agent}": 1.0 for agent in self.env.masked_agents}
+            result.episodes[-1].update(masked)
         if self.team_reward:
             result.rewards = result.rewards.sum(1, keepdims=True).repeat(len(self.env.agent_ids), axis=1)
         return result

@@ -1,0 +1,93 @@
+"""Finds the action masks that an environment gives under another name or elsewhere than ``action_mask``."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.environment.foreign.action_parts import choices
+from camac_dra.environment.foreign.masks import MASK, split_mask
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.foreign.values import describe_value, to_real_array
+from camac_dra.utils.errors import ConfigurationError
+
+_UNCLEAR = ("mask", "masks")  # may also mark living agents, or forbidden actions
+MASK_NAMES = frozenset(
+    f"{kind}_{noun}"
+    for kind in ("avail", "available", "legal", "valid")
+    for noun in ("actions", "moves", "action_mask", "actions_mask")
+).union((MASK, "action_masks", "valid_avail_actions_mask"), _UNCLEAR)
+_METHODS = (MASK, "action_masks", "get_action_mask", "get_action_masks", "get_avail_actions")
+
+
+def find_mask_method(*layers: Any) -> Callable[..., Any] | None:
+    """Return the first method of an environment's ``layers`` that is named as one that returns masks."""
+    return next(filter(callable, (getattr(env, name, None) for env in layers for name in _METHODS)), None)
+
+
+def mask_entries(container: Any) -> list[tuple[str, Any]]:
+    """Return the entries of a dict that have one of the `MASK_NAMES`."""
+    if not hasattr(container, "keys") or MASK_NAMES.isdisjoint(container):
+        return []
+    return [(key, value) for key, value in container.items() if key in MASK_NAMES]
+
+
+def agent_part(value: Any, names: Sequence[Hashable], index: int, space: spaces.Space[Any]) -> Any:
+    """Return an agent's entry if ``value`` is keyed by agent or has a row for each, and else ``value``."""
+    if isinstance(value, Mapping):
+        return value.get(names[index]) if value.keys() & names else value
+    has_rows = np.iterable(value) and len(value) == len(names) and all(map(np.iterable, value))
+    return value[index] if has_rows and split_mask(space, value) is None else value
+
+
+def as_mask(key: str, value: Any, space: spaces.Space[Any]) -> Any:
+    """Return the mask that ``value`` stands for: flags, or a list of valid actions. None if it is no mask.
+
+    Raises:
+        ConfigurationError: ``value`` has neither form, or its meaning is unclear.
+    """
+    if not choices(space) or not np.iterable(value) or not len(value):
+        return None
+    parts = split_mask(space, value)
+    is_flags = parts is not None and all(np.isin(part, (0, 1)).all() for part in parts)
+    if key in _UNCLEAR and not is_flags:
+        return None
+    listed = None if "mask" in key else _listed_actions(value, space)
+    if key in _UNCLEAR or is_flags == (listed is not None):
+        raise ConfigurationError(
+            f"cannot tell the valid actions in {space} from {key}, which is {describe_value(value)}. Give "
+            f"each agent's info an {MASK!r} with 1 for each valid action and 0 for the others"
+        )
+    return value if is_flags else listed
+
+
+def _listed_actions(value: Any, space: spaces.Space[Any]) -> np.ndarray | None:
+    """Return the mask of a list of distinct actions of a Discrete space, or None for anything else."""
+    numbers = to_real_array(list(value))
+    if not isinstance(space, spaces.Discrete) or numbers is None or numbers.dtype.kind not in "iu":
+        return None
+    mask = np.isin(space.start + np.arange(space.n), numbers)
+    return mask if numbers.shape == (mask.sum(),) else None
+
+
+def check_observed_masks(common: CommonSpaces, masked_agents: Collection[str]) -> None:
+    """Raise ``ConfigurationError`` if the only masks are in Dict observations, under another name.
+
+    Such an entry is an input of the network, and may hold something else, such as the actions' embeddings.
+    """
+    if masked_agents or common.masked:
+        return
+    for name, observation, action in zip(
+        common.names, common.own_observations, common.own_actions, strict=True
+    ):
+        size = sum(choices(action))
+        for key, part in mask_entries(observation.spaces if isinstance(observation, spaces.Dict) else None):
+            if size and (key not in _UNCLEAR or part.shape == (size,)):
+                raise ConfigurationError(
+                    f"environment.factory: the observation of {name!r} has the entry {key!r}, which would "
+                    f"not mask any action. Name it {MASK!r}, or add an {MASK!r} to the agent's info. If it "
+                    "is no action mask, give it another name"
+                )

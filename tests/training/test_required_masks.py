@@ -1,0 +1,65 @@
+"""A checkpoint remembers which agents had action masks in training, and they do not act without one."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from gymnasium import spaces
+
+from camac_dra.models import load_policy
+from camac_dra.training.environments import check_training_setup
+from camac_dra.training.experiment import Experiment
+from camac_dra.utils.errors import ConfigurationError, ModelError
+from tests.environment.test_foreign_answers import LINE, Scripted
+from tests.training.test_foreign_training import foreign
+
+
+class Late(Scripted):
+    """Only ``b`` has a mask, and only in one step."""
+
+    def __init__(self, step: int = 2) -> None:
+        super().__init__({step: {"infos": {"b": {"action_mask": [0, 1]}}}})
+
+    def close(self) -> None:
+        pass
+
+
+class Observed(Late):
+    def __init__(self, key: str, step: int = 9) -> None:
+        super().__init__(step)
+        self.space = spaces.Dict({"position": LINE, key: spaces.MultiBinary(2)})
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "settings", [{}, {"training__trainer": "rllib", "training__num_workers": 1}], ids=str
+)
+def test_an_agent_that_had_masks_needs_one(
+    settings: dict[str, Any], tmp_path: Path, request: pytest.FixtureRequest
+) -> None:
+    if settings:
+        request.getfixturevalue("ray_cluster")
+    config = foreign(tmp_path, f"{__name__}.Late", 3, training__num_episodes=8, **settings)
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        policy = load_policy(experiment.best_checkpoint(), trust=True)
+        assert not [name for name in experiment.loop.history.curves if "masked" in name]
+    assert policy.act([0.0, 0.0], "a") in (0, 1)
+    assert [policy.act([0.0, 0.0], "b", np.array(mask)) for mask in ([1, 0], [0, 1])] == [0, 1]
+    with pytest.raises(ModelError, match="trained with action masks, so act needs one"):
+        policy.act([0.0, 0.0], "b")
+    with pytest.raises(ModelError, match="trained with action masks, so actions needs masks"):
+        policy.actions(np.zeros((1, 2, 2)))
+
+
+@pytest.mark.parametrize("key", ["avail_actions", "mask"])
+def test_a_mask_under_another_name_in_the_observation_stops_only_a_new_run(key: str, tmp_path: Path) -> None:
+    config = foreign(tmp_path, f"{__name__}.Observed", 3, environment__factory_options={"key": key})
+    with pytest.raises(ConfigurationError, match=f"the entry '{key}', which would not mask any action"):
+        check_training_setup(config)
+    team = check_training_setup(config.with_value("environment.factory_options", {"key": key, "step": 0}))
+    assert (team.masked_agents, team.environment_shape) == ({"b"}, (4,))
+    assert check_training_setup(config, team).environment_shape == (4,)
