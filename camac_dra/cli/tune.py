@@ -13,7 +13,6 @@ from camac_dra.environment.score_metric import ScoreMetric
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, flag, option, output_option, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.machine import available_cores
 
 if TYPE_CHECKING:
     from camac_dra.training.studies.search import Trial
@@ -43,6 +42,7 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
     from camac_dra.environment.dynamics_api import make_room_for_data
     from camac_dra.training.studies.search import BEST, RESULTS, Search, num_grid_points, read_space
+    from camac_dra.training.studies.tuning import num_extra_processes
     from camac_dra.utils.cluster.ray_session import ray_session
 
     config = make_room_for_data(config, overrides, trains=True)
@@ -52,7 +52,7 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     num_trials = args.samples * num_grid_points(space)
     display.say(f"{num_trials} trials in {folder}; if interrupted, repeat the command with --resume")
     with ray_session(
-        max(available_cores(), search.processes) - 1,
+        num_extra_processes([config]),
         cluster_address(args),
         check_memory=config.training.check_memory,
         configs=[config],

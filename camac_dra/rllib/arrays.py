@@ -36,7 +36,7 @@ from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
 from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
-from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.cluster.ray_settings import ensure_ray
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
 
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
@@ -97,8 +97,6 @@ class _Arrays(AlgorithmConfig):
         for problem in self._unsupported_settings():  # first: RLlib's advice on these would be in vain
             raise ConfigurationError(problem)
         super().validate()
-        if self.clip_rewards:
-            warn_once("clip_rewards has no effect in RLlib's current API stack. Clip them in the environment")
         for problem in self._sharding_errors():
             raise ConfigurationError(problem)
         if is_recurrent(self.rl_module_spec):  # checked here because RLlib hides remote env runner errors
@@ -140,6 +138,7 @@ class _StopsOnErrors(LazyLogFolder):
     """An algorithm that re-raises a remote env runner's error, rather than restarting the runner."""
 
     def setup(self, config: AlgorithmConfig) -> None:
+        ensure_ray()  # RLlib would start one that listens on the network
         super().setup(config)
         raise_reported_errors(algorithm=self)
         try:

@@ -317,4 +317,6 @@ def _make_checkpoint_config(section: dict[str, Any], module: Any, *, scales: boo
     if section.get("factory") is not None:  # the networks got no ids
         network[CONVOLUTION] = _picture(module) is not None
         training["agent_ids"] = False
-    return build_config({"environment": section, "model": network, "training": training})
+    return build_config(
+        {"environment": section, "model": network, "training": training}, refuse_unused="none"
+    )

@@ -18,7 +18,6 @@ from camac_dra.rllib.episodes import MASK
 from camac_dra.rllib.internals import custom_connectors
 from camac_dra.rllib.modules import MODULES, is_centralized
 from camac_dra.rllib.third_party import env_creator, is_vectorized
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError
 
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
@@ -33,6 +32,9 @@ _FIXED_SETTINGS = {  # the only supported value, and the reason
     "add_default_connectors_to_env_to_module_pipeline": (True, _CONNECTORS),
     "add_default_connectors_to_module_to_env_pipeline": (True, _CONNECTORS),
     "add_default_connectors_to_learner_pipeline": (False, _CONNECTORS),
+    "clip_rewards": (None, "does not clip rewards. Clip them in the environment"),
+    "observation_filter": ("NoFilter", "calls no filters. Use the callback ObservationScaling"),
+    "use_gae": (True, "always uses GAE or V-trace. For plain returns in PPO, set lambda_ to 1"),
     "input_": ("sampler", "learns only from its environment"),
     "output": (None, "cannot record episodes"),
 }
@@ -58,7 +60,7 @@ def unsupported_settings(config: AlgorithmConfig) -> Iterator[str]:
     for connector in custom_connectors(config):
         yield f"{connector}: {name} {_CONNECTORS}. Remove this setting, or use {base_name}"
     for setting, (supported, reason) in _FIXED_SETTINGS.items():
-        if (value := getattr(config, setting)) != supported and (value or supported):
+        if (value := getattr(config, setting, supported)) != supported and (value or supported):
             yield f"{setting}: must be {supported!r}, got {value!r}. {name} {reason}"
     mode = config.gym_env_vectorize_mode
     if str(getattr(mode, "value", mode)).lower() != "sync":
@@ -127,9 +129,9 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
             "configuration such as PPOConfig"
         )
     if ignores_masks and any(choices(own) != choices(core.spaces.action) for own in core.spaces.own_actions):
-        warn_once(
+        raise CapabilityError(
             f"rl_module_spec: {type(module).__name__} does not mask the padding of smaller action spaces, so "
-            "their agents may never learn. Build the policy with network_spec"
+            "it would choose actions that their agents lack. Build the policy with network_spec"
         )
     observations, actions = module.observation_space, module.action_space
     if isinstance(observations, spaces.Dict) and type(module) in MODULES.values():

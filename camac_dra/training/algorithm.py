@@ -391,7 +391,7 @@ def build_algorithm(
     *,
     learner: Learner | None = None,
 ) -> ArrayAlgorithm:
-    """Return the algorithm for ``model.type``, ready to train. With ``num_workers``, Ray must be running.
+    """Return the algorithm for ``model.type``, ready to train. Workers start Ray if necessary.
 
     Args:
         config: the full configuration.

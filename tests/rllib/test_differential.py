@@ -619,7 +619,14 @@ def test_settings_without_effect_cause_a_warning(
 ) -> None:
     warn_once.cache_clear()
     setup = make_setup(kind)
-    setup.config.rl_module(model_config={"fcnet_hiddens": [8]}).environment(clip_rewards=True)
+    setup.config.rl_module(model_config={"fcnet_hiddens": [8]})
     setup.build()
     assert "model_config: a network from network_spec ignores fcnet_hiddens" in caplog.text
-    assert ("clip_rewards has no effect" in caplog.text) == (kind is PPOArrays)
+
+
+@pytest.mark.parametrize(
+    ("name", "value"), [("clip_rewards", True), ("observation_filter", "MeanStdFilter"), ("use_gae", False)]
+)
+def test_settings_that_would_change_the_learning_are_not_ignored(name: str, value: Any) -> None:
+    with pytest.raises(ConfigurationError, match=f"^{name}: must be"):
+        PPOArrays().update_from_dict({name: value}).validate()

@@ -243,20 +243,17 @@ def test_rllibs_default_network_trains_unless_it_would_miss_masks(build: Build) 
         ArrayEnvRunner(config=with_default_network(Matching))
 
 
-@pytest.mark.parametrize(("size", "warns"), [(2, False), (3, True)])
-def test_rllibs_default_network_is_named_if_it_would_choose_padding(
-    size: int, warns: bool, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_rllibs_default_network_is_refused_if_it_would_choose_padding() -> None:
     class Uneven(Scripted):
         def __init__(self, config: Any) -> None:
             super().__init__(config)
-            self.action_spaces = {"a": TWO, "b": TWO, "c": spaces.Discrete(size)}
+            self.action_spaces = {"a": TWO, "b": TWO, "c": spaces.Discrete(config["size"])}
 
     config = PPOArrays().environment(Uneven).env_runners(num_env_runners=0)
-    ArrayEnvRunner(
-        config=config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
-    ).stop()
-    assert ("does not mask the padding" in caplog.text) is warns
+    config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
+    ArrayEnvRunner(config=config.environment(env_config={"size": 2})).stop()
+    with pytest.raises(CapabilityError, match="does not mask the padding"):
+        ArrayEnvRunner(config=config.environment(env_config={"size": 3}))
 
 
 def test_auctions_refuse_other_environments() -> None:

@@ -86,22 +86,15 @@ class BusSettings:
 
 
 def _start_shards(count: int, seconds: float) -> RayTransport:
-    """Start ``count`` shard actors.
-
-    If this process is not connected to Ray, it first joins the cluster at ``RAY_ADDRESS``. If that
-    environment variable is not set, it starts a local cluster instead.
-    """
+    """Start ``count`` shard actors, and Ray if necessary; see `ensure_ray`."""
     import ray
 
     from camac_dra.coordination.bus.ray_transport import RayTransport
     from camac_dra.coordination.bus.shard_actor import ShardActor
-    from camac_dra.utils.cluster.ray_settings import join_ray, pinned_actor_options, start_ray
+    from camac_dra.utils.cluster.ray_settings import ensure_ray, pinned_actor_options
 
     started_ray = not ray.is_initialized()
-    if started_ray and (address := os.environ.get("RAY_ADDRESS")):
-        join_ray(address)
-    elif started_ray:
-        start_ray(num_cpus=available_cores())
+    ensure_ray()
     factory: Any = ray.remote(
         num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False
     )(ShardActor)

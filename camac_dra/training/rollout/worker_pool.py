@@ -13,6 +13,7 @@ from ray.exceptions import ActorDiedError, RayError
 from camac_dra.training.worker_start import constructor_failure
 from camac_dra.utils.cluster.nodes import free_resources
 from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.cluster.ray_settings import ensure_ray
 from camac_dra.utils.errors import ConfigurationError
 
 START_TIMEOUT = 600.0  # seconds to wait for a worker to start
@@ -44,6 +45,7 @@ class WorkerPool:
         Raises:
             ConfigurationError: no worker started, or the constructor of one has raised.
         """
+        ensure_ray()
         free = math.floor(free_resources({"CPU": count}, FREE_CORES_TIMEOUT)["CPU"])
         self._worker_class = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(worker_class)
         self._arguments = arguments  # sent by value: Ray may try to fetch a shared object from a lost node

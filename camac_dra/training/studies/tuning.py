@@ -4,19 +4,29 @@ from __future__ import annotations
 
 import os
 import signal
+from collections.abc import Iterable
 from pathlib import Path
 
 from ray.tune import ResultGrid, Tuner
 
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import wait_until_unlocked
-from camac_dra.utils.cluster.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray, resources_of
+from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import preserve_handlers
 
 # Tune never removes its handler for these, which would swallow the next Ctrl-C. Windows has no SIGUSR1.
 TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasattr(signal, name)]
 ORPHAN_SECONDS = 30.0  # Ray's workers poll for their node's death, and so outlive a killed driver by seconds
+
+
+def num_extra_processes(configs: Iterable[Config]) -> int:
+    """Return the size of a `ray_session` that fits every trial and uses every core.
+
+    It is at least 1. With 0, the session would leave it to Tune to start Ray, which listens on the network.
+    """
+    return max(2, available_cores(), *(len(resources_of(config).bundles) for config in configs)) - 1
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:

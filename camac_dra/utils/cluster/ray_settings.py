@@ -18,7 +18,9 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.cluster import ray_internals
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.job_paths import job_environment
+from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 
 _log = logging.getLogger(__name__)
@@ -103,6 +105,8 @@ def join_ray(
 
     from camac_dra.utils.cluster.packing import packed
 
+    if address in ("", "local"):  # with these, Ray starts an instance that listens on the network
+        raise ConfigurationError(f"the address of a Ray cluster must be HOST:PORT or auto, got {address!r}")
     set_environment_defaults()
     if has_token():
         ray_internals.enable_token_authentication()
@@ -116,6 +120,15 @@ def join_ray(
     ):
         ray.init(address=address, runtime_env=upload.runtime_env, **QUIET_OPTIONS)
     return upload.summary
+
+
+def ensure_ray() -> None:
+    """Unless Ray runs in this process, join the cluster at ``RAY_ADDRESS``, or else call `start_ray`."""
+    import ray
+
+    if not ray.is_initialized() and (address := os.environ.get("RAY_ADDRESS")):
+        join_ray(address)
+    start_ray(num_cpus=available_cores())
 
 
 def is_cluster_node() -> bool:
