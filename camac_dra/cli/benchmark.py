@@ -83,7 +83,7 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     findings = BenchmarkResults.of(runs)
     findings.write(folder, current_command())
     show(findings.table())
-    for paragraph in filter(None, [*NOTES.splitlines(), *findings.caveats, findings.answer()]):
+    for paragraph in filter(None, [*NOTES.splitlines(), *findings.caveats, " ".join(findings.verdict)]):
         print(fill(paragraph, WIDTH))
     print(f"Report:      {folder / 'report.html'}\nTables:      {folder}/*.csv")
     if address:

@@ -180,10 +180,8 @@ def test_environment_variable_sets_the_logger_project(
 EARNED = {"near": {"a": (18.0, 20.0), "b": (12.0, 19.0)}, "far": {"a": (15.0, 15.0), "b": (14.0,)}}
 
 
-@pytest.fixture
-def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
-    """Return finished runs with fixed results; seed 1 of ``b`` is missing in ``far``."""
-    config = small()
+def runs_that_earned(config: Any, by_scenario: dict[str, dict[str, Any]]) -> list[Run]:
+    """Return finished runs with fixed results."""
     runs = []
 
     def keep(run: Run, result: dict[str, Any]) -> None:
@@ -193,7 +191,7 @@ def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
             json.dumps({"evaluations": [{"episodes": 4 * i, "score": 0.0, "efficiency": i} for i in (1, 2)]})
         )
 
-    for scenario, algorithms in EARNED.items():
+    for scenario, algorithms in by_scenario.items():
         rules = [
             {"name": name, "measures": {"efficiency": e}} for name, e in (("random", 10.0), ("rule", 16.0))
         ]
@@ -203,7 +201,36 @@ def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
             for seed, efficiency in enumerate(earned):
                 runs.append(Run(scenario, algorithm, seed, config))
                 keep(runs[-1], {"status": "complete", "measures": {"efficiency": efficiency}})
-    return [*runs, Run("far", "b", 1, config)]
+    return runs
+
+
+@pytest.fixture
+def finished_runs(small: Any) -> list[Run]:
+    """Return the runs of `EARNED`; seed 1 of ``b`` has failed in ``far``."""
+    return [*runs_that_earned(small(), EARNED), Run("far", "b", 1, small())]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "answer"),
+    [
+        ((18, 19, 20), (12, 13, 14), "a learns best."),
+        ((11, 19, 20), (12, 13, 20), "a and b: too close to call."),
+        ((18, 19), (12, 13), "Undecided"),
+        ((18,), (12,), "Undecided"),
+    ],
+)
+def test_only_enough_seeds_and_a_clear_lead_name_a_winner(small, tmp_path, first, second, answer) -> None:
+    findings = BenchmarkResults.of(runs_that_earned(small(), {"near": {"a": first, "b": second}}))
+    assert findings.verdict[0].startswith(answer)
+    findings.write(tmp_path, "again")
+    assert f"<h1>{answer}" in (tmp_path / "report.html").read_text()
+
+
+def test_one_seed_gives_no_interval_even_over_several_scenarios(small) -> None:
+    earned = {"near": {"a": (18,), "b": (12,)}, "far": {"a": (16,), "b": (14,)}}
+    findings = BenchmarkResults.of(runs_that_earned(small(), earned))
+    assert findings.cells()[1][-1] == ["all", "70.0", "30.0", ""]
+    assert {row["low"] for row in findings.scores + findings.profiles + findings.improvement} == {None}
 
 
 def test_result_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Path) -> None:
@@ -217,8 +244,11 @@ def test_result_tables_match_precomputed_values(finished_runs: list[Run], tmp_pa
         ("all", "a"): 0.65,  # the middle two of 0.5, 0.5, 0.8 and 1.0
         ("all", "b"): 0.3,  # of seed 0 only
     }
-    assert findings.answer().startswith("a is best, followed by b. A run of a beats a run of b with")
-    assert findings.improvement == [{"better": "a", "than": "b", "probability": 1.0, "low": 1.0, "high": 1.0}]
+    assert findings.verdict == (
+        "Undecided.",
+        "Leaving out failed runs may flatter an algorithm: far_b_seed1.",
+    )
+    assert findings.improvement == [{"better": "a", "than": "b", "probability": 1, "low": None, "high": None}]
     half = [row["share"] for row in findings.profiles if row["threshold"] == pytest.approx(0.5)]
     assert half == [0.5, 0.0]
     headings, rows = findings.cells()
@@ -251,7 +281,8 @@ def test_results_are_written_as_csv_files_and_an_html_report(
         assert len(table)
         assert set(known.split()) <= set(table.columns), name
     page = (tmp_path / "report.html").read_text()
-    assert "<h1>a learns best.</h1>" in page
+    assert "<h1>Undecided.</h1>" in page
+    assert "far_b_seed1" in page
     assert "far: the baseline rule reaches 60.0 %, while trained agents reach 50.0 %." in page
     assert {path.stem for path in (tmp_path / "pictures").iterdir()} == {
         "profiles",

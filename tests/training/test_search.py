@@ -5,6 +5,7 @@ from __future__ import annotations
 import csv
 import importlib.util
 import itertools
+import json
 import os
 import signal
 import subprocess
@@ -154,7 +155,7 @@ def test_trials_without_a_readable_snapshot_are_not_repeated(
     stopped = Search(small(), space, tmp_path, samples=1)
     stop_before_first_snapshot(stopped)
     (tmp_path / "trials" / "first").mkdir(parents=True)
-    (tmp_path / "trials" / "first" / "config.yaml").touch()
+    (tmp_path / "trials" / "first" / "config.yaml").write_text(as_yaml(small()))
     if snapshot is not None:
         (tmp_path / "tune" / "experiment_state-1.json").write_text('{"trial_data": [[]]}')
         (tmp_path / "tune" / "experiment_state-2.json").write_text(snapshot)
@@ -181,8 +182,36 @@ def test_search_reports_the_first_error_when_all_trials_fail(
     failed = [SimpleNamespace(path=name, error=error) for name in ("t1", "t2")]
     monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=lambda: failed))
     monkeypatch.setattr(search.tune, "ExperimentAnalysis", lambda _: SimpleNamespace(trials=[]))
-    with pytest.raises(OutputError, match=r"no trial was evaluated.* The first error was: .*no such model"):
+    with pytest.raises(OutputError, match=r"no trial succeeded.* The first error was: .*no such model"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=False)
+
+
+def finished_search(config: Any, folder: Path, trials: dict[float, tuple[str, list[float]]]) -> list[Any]:
+    """Rank trials, given by learning rate as their status and their scores from step 0 on."""
+    for number, (rate, (status, scores)) in enumerate(trials.items()):
+        (run := folder / "trials" / str(number)).mkdir(parents=True)
+        (run / "config.yaml").write_text(as_yaml(config.with_value("model.learning_rate", rate)))
+        evaluations = [{"env_steps": 40 * index, "score": score} for index, score in enumerate(scores)]
+        (run / "metrics.json").write_text(json.dumps({"status": status, "evaluations": evaluations}))
+    return Search(config, {"model.learning_rate": {"grid": list(trials)}}, folder, 1)._report({})
+
+
+@pytest.mark.parametrize("status", ["diverged", "failed"])
+def test_failed_trial_is_never_the_best(small: Any, tmp_path: Path, status: str) -> None:
+    finished_search(small(), tmp_path, {0.5: (status, [0.0, 9.0]), 0.1: ("complete", [0.0, 1.0])})
+    assert build_config(tmp_path / "best.yaml").model.learning_rate == 0.1
+
+
+def test_score_of_the_initial_agents_is_not_a_trials_own(small: Any, tmp_path: Path) -> None:
+    trials = {0.5: ("complete", [9.0, 1.0]), 0.3: ("training", [9.0]), 0.1: ("complete", [9.0, 2.0])}
+    assert [trial.score for trial in finished_search(small(), tmp_path, trials)] == [2.0, 1.0, None]
+
+
+def test_search_without_a_sound_trial_leaves_no_best_configuration(small: Any, tmp_path: Path) -> None:
+    (tmp_path / "best.yaml").touch()
+    with pytest.raises(OutputError, match="no trial succeeded"):
+        finished_search(small(), tmp_path, {0.5: ("diverged", [0.0, 9.0])})
+    assert not (tmp_path / "best.yaml").exists()
 
 
 def crash(agent_id: str, allocation: Any, resources: Any) -> float:
@@ -206,9 +235,11 @@ def test_crashed_trial_is_reported_as_failed(
     monkeypatch.setenv("TUNE_GLOBAL_CHECKPOINT_S", "0")
     config = small(environment__reward_fn=f"{__name__}.crash", environment__credit="individual")
     space = {"model.learning_rate": {"grid": [1e-3]}}
-    (trial,) = Search(config, space, tmp_path / "search", samples=1).run(resume=False)
-    assert trial.score is not None
-    assert trial.status.startswith("failed: ")
+    with pytest.raises(OutputError, match="no trial succeeded"):
+        Search(config, space, tmp_path, samples=1).run(resume=False)
+    (trial,) = csv.DictReader((tmp_path / "results.csv").read_text().splitlines())
+    assert trial["score"]
+    assert trial["status"].startswith("failed: ")
 
 
 @pytest.mark.slow

@@ -31,6 +31,7 @@ from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.task import Task
+from camac_dra.training.persistence.inputs import check_same_inputs
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     check_same_settings,
@@ -38,7 +39,12 @@ from camac_dra.training.persistence.run_directory import (
     lock_directory,
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
-from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
+from camac_dra.training.studies.tuning import (
+    num_extra_processes,
+    open_trial,
+    prepare_trial_process,
+    run_tuner,
+)
 from camac_dra.training.worker_start import local_failure
 from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, ray_session, resources_of
@@ -53,7 +59,6 @@ from camac_dra.utils.file_handler import (
     writable_directory,
 )
 from camac_dra.utils.imports import CODE_SETTINGS
-from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 
 RUNS = "runs"
@@ -209,7 +214,8 @@ def _with_algorithm(
 
 def _fitted_config(scenario: str, overrides: Mapping[str, Any], size: str | None) -> Config:
     """Return a scenario's configuration, with episodes that hold its data."""
-    return make_room_for_data(build_config(scenario, overrides, size), overrides, trains=True)
+    config = build_config(scenario, overrides, size, refuse_unused="none")  # all algorithms share overrides
+    return make_room_for_data(config, overrides, trains=True)
 
 
 def execute_runs(
@@ -220,7 +226,7 @@ def execute_runs(
     Connects to the cluster at ``address``, or starts Ray locally.
 
     Raises:
-        ConfigurationError: an existing run of the same name was started with other settings.
+        ConfigurationError: an existing run of the same name was started with other settings, code or data.
         CheckpointError: another process is using the folder.
         WorkerStartError: a run cannot be built in its process, or in a worker. All runs are stopped.
         KeyboardInterrupt: the benchmark was interrupted; calling this again resumes it.
@@ -233,6 +239,8 @@ def execute_runs(
             check_same_settings(
                 run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both)
             )
+            if run.result() is not None:  # resuming checks the others
+                check_same_inputs(run.path, run.config)
     pending = {run.name: run for run in runs if run.result() is None}
     if len(pending) < len(runs):
         log(f"{len(runs) - len(pending)} of {len(runs)} runs are already done")
@@ -243,11 +251,10 @@ def execute_runs(
         {"name": name, "scenario": run.scenario, "algorithm": run.algorithm, "seed": run.seed}
         for name, run in pending.items()
     ]
-    max_workers = max(run.config.training.num_workers for run in pending.values())
-    processes = max(available_cores() - 1, max_workers)
     check_memory = all(run.config.training.check_memory for run in pending.values())
     with ExitStack() as stack:
         uploaded = [run.config for run in pending.values()]
+        processes = num_extra_processes(uploaded)
         session = ray_session(processes, address, check_memory=check_memory, configs=uploaded, say=log)
         stack.enter_context(session)
         shared = None

@@ -62,10 +62,11 @@ RULE = "rule"
 OPTIMUM = "optimum"
 
 ALL = "all"  # the aggregate over scenarios
+UNDECIDED = "Undecided."
 THRESHOLDS = 41  # per performance profile
 POINTS = 25  # per learning curve
 MIN_THRESHOLD = -1.0  # lowest score that a performance profile shows
-MIN_RUNS = 3  # per algorithm; with fewer, differences may be due to chance
+MIN_RUNS = 3  # seeds per algorithm; with fewer, the bootstrap cannot tell a difference from chance
 NOTES = (
     "Scores on test episodes, from 0 % (random actions) to 100 % (the optimum). Scores are interquartile "
     "means over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
@@ -84,6 +85,7 @@ class BenchmarkResults:
     profiles: Rows
     improvement: Rows
     caveats: Sequence[str] = ()  # on the scenarios' test data
+    verdict: Sequence[str] = ()  # a headline and its reason; empty for a single algorithm without failures
 
     @classmethod
     def of(cls, runs: Sequence[Run]) -> BenchmarkResults:
@@ -113,14 +115,14 @@ class BenchmarkResults:
         curves = [row for run, _ in finished if run.algorithm != RULES for row in _curve_rows(run)]
         shared_scores = _shared_scores(trained)
         rng = np.random.default_rng(0)
-        return cls(
-            table,
-            curves,
-            _aggregate_scores(trained, shared_scores, rng),
-            _performance_profiles(shared_scores, rng),
-            _improvement_probabilities(shared_scores, rng),
-            [caveat for run, _ in finished if run.algorithm == RULES for caveat in _data_caveats(run, table)],
-        )
+        scores = _aggregate_scores(trained, shared_scores, rng)
+        profiles = _performance_profiles(shared_scores, rng)
+        improvement = _improvement_probabilities(shared_scores, rng)
+        caveats = [
+            text for run, _ in finished if run.algorithm == RULES for text in _data_caveats(run, table)
+        ]
+        verdict = _verdict([run.name for run in runs if run.result() is None], shared_scores, improvement)
+        return cls(table, curves, scores, profiles, improvement, caveats, verdict)
 
     def write(self, folder: Path, again: str) -> None:
         """Write the CSV tables and the HTML report to ``folder``.
@@ -140,17 +142,6 @@ class BenchmarkResults:
         """The names of the algorithms, in the order in which they first appear in ``scores``."""
         return list(_group_by("algorithm", self.scores))
 
-    def answer(self) -> str:
-        """Return a sentence that names the best algorithm, or an empty string if only one algorithm ran."""
-        if not self.improvement:
-            return ""
-        best = self.improvement[0]
-        return (
-            f"{best['better']} is best, followed by {best['than']}. A run of {best['better']} beats a run "
-            f"of {best['than']} with probability {best['probability']:.2f} [{best['low']:.2f}, "
-            f"{best['high']:.2f}]."
-        )
-
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the score table's column headings and one row of cells per scenario."""
         rows = []
@@ -169,19 +160,8 @@ class BenchmarkResults:
 
     def _page(self, title: str, again: str) -> Page:
         scenarios = _group_by("scenario", self.scores)
-        reached = [f"{row['algorithm']} reaches {100 * row['score']:.0f} %." for row in self.scores[-1:]]
-        answer = reached
-        lead = ""
-        if self.improvement:
-            best = self.improvement[0]
-            chance, low, high = (f"{100 * best[name]:.0f}" for name in ("probability", "low", "high"))
-            answer = [f"{best['better']} learns best."]
-            if best["low"] <= 0.5:
-                answer = [f"{best['better']} and {best['than']}:", "too close to call."]
-            lead = (
-                f"A run of {best['better']} beats a run of {best['than']} in {chance} of 100 cases "
-                f"(95 % confidence interval: {low} to {high})."
-            )
+        last = self.scores[-1]
+        answer, lead = self.verdict or (f"{last['algorithm']} reaches {100 * last['score']:.0f} %.", "")
         cautions = list(self.caveats)
         for scenario, group in scenarios.items():
             rule = self._best_rule(scenario)
@@ -192,11 +172,8 @@ class BenchmarkResults:
             if rule is not None and 100 * rule["score"] >= trained:
                 rule_result = f"the baseline {rule['algorithm']} reaches {100 * rule['score']:.1f} %"
                 cautions.append(f"{scenario}: {rule_result}, while trained agents reach {trained:.1f} %.")
-        if (min_runs := min(row["runs"] for row in self.scores)) < MIN_RUNS:
-            count = f"{min_runs} run{'s' * (min_runs > 1)}"
-            cautions.append(f"Some algorithms have only {count}, so differences may be due to chance.")
         sections = [self._scenario_section(name, rows) for name, rows in reversed(scenarios.items())]
-        if self.improvement:
+        if self.improvement and answer != UNDECIDED:
             pairs = [
                 [f"{row['better']}, {row['than']}", f"{100 * row['probability']:.0f} %"]
                 for row in self.improvement
@@ -209,7 +186,7 @@ class BenchmarkResults:
             table = PageTable(caption, ("pair", "probability"), pairs, dots=dots)
             sections.append(PageSection("How certain the ranking is", table=table))
         subject = f"{title}: training runs, evaluated on test episodes"
-        finding = Finding(subject, answer, lead, cautions, sections=sections)
+        finding = Finding(subject, [answer], lead, cautions, sections=sections)
         return Page([finding], NOTES.splitlines(), {"To reproduce this page:": [again]})
 
     def _has_optimum(self, scenario: str) -> bool:
@@ -236,10 +213,7 @@ class BenchmarkResults:
                 lines,
             )
         cells = [[row["algorithm"], _format_score(row), str(row["runs"])] for row in rows]
-        dots = [
-            make_dot_entry(row["score"], (row["low"], row["high"]), is_main_series=row is rows[0])
-            for row in rows
-        ]
+        dots = [make_dot_entry(row["score"], _ends(row), is_main_series=row is rows[0]) for row in rows]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best baseline", f"{100 * rule['score']:.1f}", "none"])
             dots.append(make_dot_entry(rule["score"], is_main_series=False))
@@ -262,13 +236,21 @@ def _chart_lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]
         for name in names
         if name in by_name
     }
-    lines = [Line(name, b, a, (low, high)) for name, (a, b, low, high) in columns.items() if a[0] < a[-1]]
+    lines = [
+        Line(name, b, a, None if None in low else (low, high))
+        for name, (a, b, low, high) in columns.items()
+        if a[0] < a[-1]
+    ]
     return lines[: len(KINDS)]
 
 
+def _ends(row: Mapping[str, Any]) -> tuple[float, ...]:
+    return () if row["low"] is None else (row["low"], row["high"])
+
+
 def _format_score(row: Mapping[str, Any]) -> str:
-    """Format a score as a percentage, adding its confidence interval if it is based on several runs."""
-    interval = f" [{100 * row['low']:.0f}, {100 * row['high']:.0f}]" if row["runs"] > 1 else ""
+    """Format a score as a percentage, adding its confidence interval if it is based on several seeds."""
+    interval = f" [{100 * row['low']:.0f}, {100 * row['high']:.0f}]" if _ends(row) else ""
     return f"{100 * row['score']:.1f}{interval}"
 
 
@@ -360,6 +342,23 @@ def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
     return matrices if all(scores.size for scores in matrices.values()) else {}
 
 
+def _verdict(failed: Sequence[str], scores: Mapping[str, np.ndarray], improvement: Rows) -> Sequence[str]:
+    """Return a headline that names the best algorithm only if the runs support that, and its reason."""
+    if failed:
+        return UNDECIDED, f"Leaving out failed runs may flatter an algorithm: {', '.join(failed)}."
+    if not improvement:
+        return ()
+    if min(map(len, scores.values())) < MIN_RUNS:
+        return UNDECIDED, f"A comparison needs --seeds {MIN_RUNS} or more."
+    first, second = improvement[0]["better"], improvement[0]["than"]
+    chance, low, high = (100 * improvement[0][name] for name in ("probability", "low", "high"))
+    return (
+        f"{first} learns best." if low > 50 else f"{first} and {second}: too close to call.",
+        f"A run of {first} beats a run of {second} in {chance:.0f} of 100 cases (95 % confidence interval: "
+        f"{low:.0f} to {high:.0f}).",
+    )
+
+
 def _aggregate_scores(
     trained: Rows, shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator
 ) -> Rows:
@@ -379,7 +378,7 @@ def _aggregate_scores(
             "scenario": scenario,
             "algorithm": algorithm,
             "runs": scores.size,
-            **_interval("score", stratified_bootstrap_interval(scores, rng)),
+            **_interval("score", stratified_bootstrap_interval(scores, rng), len(scores)),
         }
         for scenario, algorithm, scores in groups
     ]
@@ -394,7 +393,7 @@ def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.rando
     lowest = min((float(scores.min()) for scores in shared_scores.values()), default=0.0)
     thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
     return [
-        {"algorithm": name, "threshold": threshold, **_interval("share", share)}
+        {"algorithm": name, "threshold": threshold, **_interval("share", share, len(scores))}
         for name, scores in shared_scores.items()
         for threshold, share in zip(thresholds, performance_profile(scores, thresholds, rng), strict=True)
     ]
@@ -413,7 +412,9 @@ def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.
             "better": first,
             "than": second,
             **_interval(
-                "probability", probability_of_improvement(shared_scores[first], shared_scores[second], rng)
+                "probability",
+                probability_of_improvement(shared_scores[first], shared_scores[second], rng),
+                min(len(shared_scores[first]), len(shared_scores[second])),
             ),
         }
         for first, second in combinations(ranked, 2)
@@ -439,12 +440,13 @@ def _curve_bands(curves: Rows) -> Rows:
             {
                 "algorithm": algorithm,
                 "episodes": point,
-                **_interval("earned", stratified_bootstrap_interval(column, rng)),
+                **_interval("earned", stratified_bootstrap_interval(column, rng), len(runs)),
             }
             for point, column in zip(points.tolist(), reached.T, strict=True)
         ]
     return rows
 
 
-def _interval(name: str, interval: Interval) -> dict[str, float]:
-    return {name: interval.estimate, "low": interval.low, "high": interval.high}
+def _interval(name: str, interval: Interval, seeds: int) -> dict[str, float | None]:
+    low, high = (interval.low, interval.high) if seeds > 1 else (None, None)
+    return {name: interval.estimate, "low": low, "high": high}

@@ -31,6 +31,7 @@ from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.initial_agents import load_initial_agents
+from camac_dra.training.persistence.inputs import check_same_inputs
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
     METRICS,
@@ -67,13 +68,18 @@ Outcomes: TypeAlias = dict[str, Exception | None]
 
 @dataclass(frozen=True)
 class Trial:
-    """The result of one trial; the score is None if the trial was never evaluated."""
+    """The result of one trial; the score is None if no agents that it has trained were evaluated."""
 
     name: str
-    score: float | None  # the best validation score over all evaluations
+    score: float | None  # the best validation score, leaving out that of any initial agents
     env_steps: int
     status: str
     settings: dict[str, Any]
+
+    @property
+    def competes(self) -> bool:
+        """Whether the trial can be the best one: it has a score, and has neither failed nor diverged."""
+        return self.score is not None and not self.status.startswith(("failed", "diverged"))
 
 
 class Search:
@@ -101,21 +107,15 @@ class Search:
         self._folder = folder
         self._samples = samples
 
-    @property
-    def processes(self) -> int:
-        """The number of processes per trial: the trial itself and its sampling workers."""
-        training = self._config.training
-        return 1 + training.num_workers
-
     def run(self, *, resume: bool) -> list[Trial]:
         """Run all trials, or the remaining ones if resuming, and return every trial, best first.
 
         Raises:
             ConfigurationError: ``resume`` is false but the folder already contains a search, or ``resume`` is
                 true but the folder contains none. Also raised if the search being resumed was started with
-                different settings, a different space or a different number of samples.
+                different settings, code or data, another space or another number of samples.
             CheckpointError: another process is using the folder, or Tune's record of the trials is damaged.
-            OutputError: the folder cannot be written, or no trial was ever evaluated.
+            OutputError: the folder cannot be written, or every trial failed or was never evaluated.
             KeyboardInterrupt: the search was interrupted; it can be resumed.
         """
         started = (self._folder / TUNE).is_dir()
@@ -133,6 +133,8 @@ class Search:
         settings["search"] = {"samples": self._samples}
         if resume:
             check_same_settings(self._folder, self._load_settings(), settings)
+            for trial in self._trial_folders():
+                check_same_inputs(trial, build_config(trial / CONFIG))
         else:
             atomic_write_text(self._folder / SEARCH, json.dumps(settings, indent=2) + "\n")
         results = run_tuner(self._tuner(resume=resume and self._has_snapshot()))
@@ -207,7 +209,7 @@ class Search:
     def _report(self, outcomes: Outcomes) -> list[Trial]:
         """Read the trials' results, and write the results table and the best configuration."""
         trials = [self._read(path, outcomes) for path in self._trial_folders()]
-        trials.sort(key=lambda trial: (trial.score is None, -(trial.score or 0.0)))
+        trials.sort(key=lambda trial: (not trial.competes, -(trial.score or 0.0)))
         rows = [
             {
                 "trial": trial.name,
@@ -219,11 +221,12 @@ class Search:
             for trial in trials
         ]
         FileHandler.save(pd.DataFrame(rows), self._folder / RESULTS)
-        if not trials or trials[0].score is None:
+        if not trials or not trials[0].competes:
+            (self._folder / BEST).unlink(missing_ok=True)  # from before an interruption
             errors = [error for error in outcomes.values() if error]
             first = f". The first error was: {in_short(errors[0])}" if errors else ""
             raise OutputError(
-                f"{self._folder}: no trial was evaluated. See the logs in {self._folder / TUNE}{first}"
+                f"{self._folder}: no trial succeeded. See the logs in {self._folder / TUNE}{first}"
             )
         best = build_config(
             self._folder / TRIALS / trials[0].name / CONFIG,
@@ -241,7 +244,7 @@ class Search:
             metrics = json.loads((path / METRICS).read_text(encoding="utf-8"))
         except (FileNotFoundError, ValueError):
             return Trial(path.name, None, 0, _failed(error) or "not begun", settings)
-        evaluations = metrics["evaluations"]
+        evaluations = [evaluation for evaluation in metrics["evaluations"] if evaluation[TIME]]
         task = task_for(config, probe=False)
         scores = [comparable_score(task.rescored(evaluation)) for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
@@ -257,7 +260,7 @@ def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
     prepare_trial_process()
     name = tune.get_context().get_trial_id()
     overrides = {**settings, "training.name": name, "training.output_dir": folder}
-    with open_trial(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
+    with open_trial(build_config(parse_yaml(config, CONFIG), overrides, refuse_unused="none")) as experiment:
         total = total_env_steps(experiment.config)
         # Tune ends a trial at the report that reaches the total, so that one waits until the run is complete.
         experiment.loop.on_evaluation = lambda row: report(row) if row[TIME] < total else None
@@ -356,7 +359,7 @@ def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
         if kind != "randint":  # an integer setting would accept both bounds, so also try a fraction
             drawn = [*values, values[0] + (values[1] - values[0]) / math.pi]
     for value in drawn:
-        build_config(config, {name: value})
+        build_config(config, {name: value}, refuse_unused="none")  # another drawn value may give it effect
 
 
 def _check_range(head: str, kind: str, values: list[Any]) -> None:
@@ -386,7 +389,7 @@ def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: s
     for settings in _combinations(values):
         problem = repr([(name, v) for name, v in settings.items() if not name.startswith("training.")])
         try:
-            combined = build_config(config, settings)
+            combined = build_config(config, settings, refuse_unused="none")
             if problem not in checked:  # third-party environments may be slow to create
                 load_initial_agents(combined, check_training_setup(combined))
         except CamacError as error:
