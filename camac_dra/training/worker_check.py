@@ -34,7 +34,8 @@ from camac_dra.utils.upload.local_files import missing_files
 
 MAX_STEPS = 200
 MAX_BYTES = 2**24  # of an episode's record, which large observations reach in fewer steps
-ROUNDING = 1e-5  # relative
+ROUNDING = 1e-5  # relative to the largest size that an entry has had so far
+MIN_SIZE = 1e-10  # so that what is left of a difference of equal numbers counts as 0
 MAX_GROWTH = 100.0  # of a rounding error from one array to the next, as in a chaotic system
 HASH_SEEDS = range(1, 8)  # enough to show another order of a set, even of two elements
 SLOWDOWN = 10.0  # of a node against the main process, after which it has missed its deadline
@@ -46,12 +47,13 @@ logger = logging.getLogger(__name__)
 
 
 def check_workers(config: Config, workers: Sequence[Any]) -> None:
-    """Compare the problem of one Ray actor per node with this process's. Warn if that is impossible.
+    """Compare the problem of one Ray actor per node with this process's.
 
-    The ``workers`` must be idle. Their environments and all global random generators stay as they are.
+    The ``workers`` must be idle. Their environments and all global random generators stay as they are. A
+    simulator that does not repeat gets only a warning if all workers share this node, and so its files.
 
     Raises:
-        WorkerStartError: a node's episode differs beyond rounding.
+        WorkerStartError: a node's episode differs beyond rounding, or the episodes cannot be compared.
     """
     if not (workers and config.training.check_workers):
         return
@@ -61,15 +63,26 @@ def check_workers(config: Config, workers: Sequence[Any]) -> None:
     try:
         by_node = _one_per_node(workers)
         found = next(filter(None, (_find_difference(variant, by_node) for variant in variants)), None)
-    except Exception as error:  # noqa: BLE001 (if a node or the simulator fails here, training reports it)
-        logger.warning("Could not check that the workers play the same problem: %s", in_short(error))
-        return
+    except Exception as error:  # the user's code may raise anything
+        failure = f"Could not check that the workers play the same problem: {in_short(error)}"
+        if _UNREPEATABLE in failure and _are_on_this_node(workers):
+            logger.warning("%s", failure)
+            return
+        advice = "Fix that, or skip the check with --training.check_workers false"
+        raise WorkerStartError(f"{failure}\n{advice}") from error
     if found is not None:
         raise WorkerStartError(
             f"{found}\nEnvironment variables do not travel to a running Ray cluster, nor do your script's "
             "changes to imported modules. Give the workers what they lack, or allow the difference with "
             "--training.check_workers false"
         )
+
+
+def _are_on_this_node(workers: Sequence[Any]) -> bool:
+    import ray
+
+    here = {actor.id for actor in job_actors() if actor.node_id == ray.get_runtime_context().get_node_id()}
+    return here.issuperset(map(actor_id, workers))
 
 
 def _one_per_node(workers: Sequence[Any]) -> dict[str, Any]:
@@ -141,10 +154,13 @@ def _difference(expected: Episode, episode: Episode | str) -> str | None:
     if isinstance(episode, str):
         return f"the episode fails only there, with: {episode}"
     tolerance = ROUNDING
+    sizes: dict[tuple[str, tuple[int, ...]], np.ndarray] = {}
     for (name, ours), theirs in zip(expected.items(), episode.values(), strict=False):
         if ours.shape != theirs.shape:
             return f"the shape of the {name} is {theirs.shape} there, but {ours.shape} in the main process"
-        errors = np.abs(theirs.astype(float) - ours) / (np.abs(ours) + 0.1)
+        series = name.partition(" in step")[0], ours.shape
+        sizes[series] = np.fmax(sizes.get(series, MIN_SIZE), np.abs(ours.astype(float)))
+        errors = np.abs(theirs.astype(float) - ours) / sizes[series]
         if (errors > tolerance).any():
             index = np.argwhere(errors > tolerance)[0].tolist()
             there, here = theirs[*index], ours[*index]

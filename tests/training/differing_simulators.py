@@ -53,6 +53,17 @@ class Chaotic(Depot):
         return dict.fromkeys(actions, self.level), super().play(actions)[1]
 
 
+class Epidemic(Depot):
+    """A share that starts at one in a million, and grows at a rate that the variable changes."""
+
+    def begin(self):
+        self.share = 1e-6
+
+    def play(self, actions):
+        self.share *= 1 + 0.1 * self.fee
+        return dict.fromkeys(actions, self.share), super().play(actions)[1]
+
+
 class Unseeded(Depot):
     def observe(self, agent):
         return np.array([random.SystemRandom().random()], np.float32)

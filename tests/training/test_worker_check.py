@@ -139,11 +139,39 @@ def test_simulator_that_allows_one_instance_is_checked_in_new_processes(
 
 
 @pytest.mark.parametrize("name", ["Unseeded", "Hashed"])
-def test_simulator_that_does_not_repeat_gets_a_warning(tmp_path, caplog, worker, name: str) -> None:
+def test_simulator_that_does_not_repeat_gets_a_warning_on_one_node(
+    tmp_path, caplog, worker, name: str
+) -> None:
     if name == "Hashed" and "PYTHONHASHSEED" in os.environ:
         pytest.skip("all processes have the same hashes")
     check_workers(depot(tmp_path, name), [worker])
     assert f"{UNCHECKED}: the simulator does not repeat an episode" in caplog.text
+
+
+def test_simulator_that_does_not_repeat_is_refused_on_another_node(tmp_path, monkeypatch, worker) -> None:
+    monkeypatch.setattr(worker_check, "_are_on_this_node", lambda workers: False)
+    with pytest.raises(WorkerStartError, match=rf"^{UNCHECKED}: the simulator does not repeat"):
+        check_workers(depot(tmp_path, "Unseeded"), [worker])
+
+
+def test_check_that_fails_ends_the_run(tmp_path, worker) -> None:
+    with pytest.raises(WorkerStartError, match=rf"^{UNCHECKED}: .*{VARIABLE}.*\n.*check_workers false"):
+        check_workers(depot(tmp_path, "Demanding"), [worker])
+
+
+def test_difference_that_starts_small_counts(tmp_path, monkeypatch, worker) -> None:
+    monkeypatch.setattr(worker_check, "HASH_SEEDS", [1])
+    monkeypatch.setenv(VARIABLE, "1")
+    with pytest.raises(WorkerStartError, match=r"rewards in step 1 is 1\.3e-06 there, but 1\.1e-06"):
+        check_workers(depot(tmp_path, "Epidemic"), [worker])
+
+
+def test_rounding_of_a_value_that_passes_zero_is_no_difference() -> None:
+    ours, theirs = (
+        {f"rewards in step {step}": np.array([value]) for step, value in enumerate(values)}
+        for values in ([0.0, 0.5, 1e-7], [1e-17, 0.5, 2e-7])
+    )
+    assert worker_check._difference(ours, theirs) is None
 
 
 def test_growing_rounding_error_is_no_difference(tmp_path, monkeypatch, caplog, worker) -> None:
