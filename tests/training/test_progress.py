@@ -167,8 +167,9 @@ def test_reopened_event_writer_discards_events_from_a_given_step_onward(tmp_path
 
 
 def test_event_writer_records_settings_and_text_for_tensorboard(tmp_path: Path) -> None:
+    settings = {"model": {"gamma": 0.9, "options": {"sizes": [8, 8]}, "limit": None, "interval": "auto"}}
     writer = EventWriter(tmp_path)
-    writer.add_settings({"model.gamma": 0.9, "model.type": "dqn", "x": [1]}, "model:\n  type: dqn", ["score"])
+    writer.add_settings(settings, "model:\n  type: dqn")
     writer.add_text("report", "who  how much\nwe   97 %")
     writer.close()
     events = EventAccumulator(str(tmp_path)).Reload()
@@ -176,11 +177,12 @@ def test_event_writer_records_settings_and_text_for_tensorboard(tmp_path: Path) 
     assert text.tensor_proto.string_val[0] == b"    model:\n      type: dqn\n"
     (text,) = events.Tensors("report/text_summary")
     assert text.tensor_proto.string_val[0] == b"    who  how much\n    we   97 %\n"
-    settings = events.PluginTagToContent("hparams")[SESSION_START_INFO_TAG]
-    found = HParamsPluginData.FromString(settings).session_start_info.hparams
+    summaries = events.PluginTagToContent("hparams")
+    assert list(summaries) == [SESSION_START_INFO_TAG]  # an experiment summary hides other runs' columns
+    found = HParamsPluginData.FromString(summaries[SESSION_START_INFO_TAG]).session_start_info.hparams
     assert {name: value.number_value or value.string_value for name, value in found.items()} == {
         "model.gamma": 0.9,
-        "model.type": "dqn",
+        "model.options.sizes": "[8, 8]",
     }
 
 

@@ -12,7 +12,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Any, TextIO
@@ -236,23 +236,20 @@ class EventWriter:
         if entries:
             self._write(Event(wall_time=time.time(), step=step, summary=Summary(value=entries)))
 
-    def add_settings(self, settings: Mapping[str, Any], text: str, measures: Sequence[str]) -> None:
+    def add_settings(self, settings: Mapping[str, Any], text: str) -> None:
         """Log a run's configuration to TensorBoard, both as text and as hyperparameters.
 
         Args:
-            settings: the settings by name. Those with scalar values are logged as hyperparameters.
+            settings: the nested settings. Each is logged under its dotted name, unless it is null or "auto":
+                TensorBoard's filters drop runs if a column mixes numbers and text.
             text: the whole configuration as text.
-            measures: the tags of the metrics to show next to the hyperparameters, for comparing runs.
 
         Raises:
             OutputError: the disk is full or the file cannot be written.
         """
-        scalars = {
-            name: value for name, value in settings.items() if isinstance(value, bool | int | float | str)
-        }
-        *hyperparameters, _ = summary.hparams(scalars, dict.fromkeys(measures, 0.0))
-        for entry in hyperparameters:
-            self._write(Event(wall_time=time.time(), summary=entry))
+        # Without an experiment summary, TensorBoard collects the columns of all runs, not of one of them.
+        _, session, _ = summary.hparams(dict(_hyperparameters(settings)), {})
+        self._write(Event(wall_time=time.time(), summary=session))
         self.add_text("configuration", text)
 
     def add_text(self, tag: str, text: str) -> None:
@@ -273,6 +270,14 @@ class EventWriter:
         with output_errors(self.path):
             self._records.write(event.SerializeToString())
             self._file.flush()
+
+
+def _hyperparameters(settings: Mapping[str, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    for name, value in settings.items():
+        if isinstance(value, Mapping):
+            yield from _hyperparameters(value, f"{prefix}{name}.")
+        elif value is not None and str(value) != "auto":
+            yield f"{prefix}{name}", value if isinstance(value, int | float) else str(value)
 
 
 class ResultTable(Table):
