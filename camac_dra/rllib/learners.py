@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import math
+import os
 import warnings
 from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import cache
 from typing import Any
 
+import ray
 import torch
 from ray.rllib.algorithms.sac.sac_learner import SACLearner
 from ray.rllib.core import COMPONENT_OPTIMIZER
@@ -20,13 +22,24 @@ from ray.rllib.policy.sample_batch import MultiAgentBatch
 
 from camac_dra.rllib.internals import make_train_batch
 from camac_dra.rllib.minibatches import BatchSize, epoch_minibatches, minibatches
+from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, interface_of
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
 LOG_TEMPERATURES = "log_temperatures"  # key in the state of a `Resumable`
 
 
-class MaskedLoss(TorchLearner):
+class OnRayAddress(TorchLearner):
+    """Learner whose gradient ports open on its Ray address's interface, unless the user has named one."""
+
+    def __init__(self, **kwargs: Any) -> None:
+        super().__init__(**kwargs)
+        # RLlib forms torch's process group after it has constructed the remote learners.
+        if self.config.num_learners and (interface := interface_of(ray.util.get_node_ip_address())):
+            os.environ.setdefault(INTERFACE_VARIABLE, interface)
+
+
+class MaskedLoss(OnRayAddress):
     """Learner that returns zero loss if all rows of a minibatch are masked out.
 
     RLlib's own learners would divide 0 by 0 in that case.

@@ -1,16 +1,14 @@
 """Learners that exchange gradients, rows or scores. They run in threads, and are connected by real groups."""
 
-import json
 import socket
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 from functools import partial
 
 import numpy as np
-import psutil
 import pytest
 import torch
 
@@ -18,8 +16,13 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class_for
-from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, exchange, listening_address
-from camac_dra.training.distributed.group import Group, Membership, open_rendezvous
+from camac_dra.training.distributed.connections import (
+    INTERFACE_VARIABLE,
+    exchange,
+    listening_address,
+    open_listener,
+)
+from camac_dra.training.distributed.group import Group, Membership
 from camac_dra.training.distributed.sharing import make_peers
 from camac_dra.training.distributed.worker import weights_checksum
 from camac_dra.training.environments import vector_factory
@@ -48,16 +51,23 @@ def _no_chosen_interface(monkeypatch):
     monkeypatch.delenv(INTERFACE_VARIABLE, raising=False)
 
 
+@contextmanager
+def invited(size, timeout=60.0):
+    """Yield the membership of a new group, and its members' listeners."""
+    with ExitStack() as stack:
+        listeners = [stack.enter_context(open_listener("127.0.0.1")) for _ in range(size)]
+        addresses = tuple(listener.getsockname() for listener in listeners)
+        yield Membership(tuple(range(1, size + 1)), addresses, timeout), listeners
+
+
 def in_group(size, function, timeout=60.0):
     """Return the results of ``function(group)`` in every member of a new group."""
-    store = open_rendezvous("127.0.0.1")
-    membership = Membership(tuple(range(1, size + 1)), store.host, store.port, timeout)
 
     def member(index):
-        with closing(Group(membership, index)) as group:
+        with closing(Group(membership, index, listeners[index - 1])) as group:
             return function(group)
 
-    with ThreadPoolExecutor(size) as pool:
+    with invited(size, timeout) as (membership, listeners), ThreadPoolExecutor(size) as pool:
         return list(pool.map(member, membership.workers))
 
 
@@ -195,9 +205,8 @@ def test_members_fail_when_a_peer_leaves_or_stays_silent():
 
     with pytest.raises(PeerLostError, match="by peer"):
         in_group(2, leave_early)
-    store = open_rendezvous("127.0.0.1")
-    with pytest.raises(PeerLostError, match="timeout"):
-        Group(Membership((1, 2), store.host, store.port, timeout=0.5), 1)
+    with invited(2, 0.5) as (membership, listeners), pytest.raises(PeerLostError, match="timeout"):
+        Group(membership, 1, listeners[0])
 
 
 @pytest.mark.parametrize("closed", [socket.SHUT_WR, socket.SHUT_RDWR])
@@ -242,43 +251,19 @@ def test_every_member_gets_the_same_sum(size):
         assert torch.allclose(vectors[0], expected)
 
 
-def listening():
-    return {one.laddr for one in psutil.Process().net_connections("tcp") if one.status == psutil.CONN_LISTEN}
-
-
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux has a second loopback address")
 def test_ports_open_on_the_ray_address_and_not_on_the_first_of_its_interface():
-    before = listening()
-    host = listening_address("127.0.0.2")
-    store = open_rendezvous(host)
-    membership = Membership((1, 2), store.host, store.port, 60.0)
-    with ThreadPoolExecutor(2) as pool:
-        first = pool.submit(Group, membership, 1, host)
-        store.wait(["0"])
-        while_forming = listening() - before
-        with closing(Group(membership, 2, host)), closing(first.result()):
-            assert listening() - before == {("127.0.0.2", store.port)}
-    assert [address.ip for address in while_forming] == ["127.0.0.2"] * 2
+    with open_listener(listening_address("127.0.0.2")) as listener:
+        assert listener.getsockname()[0] == "127.0.0.2"
 
 
-def test_a_connection_from_outside_the_group_is_refused():
-    store = open_rendezvous("127.0.0.1")
-    with ThreadPoolExecutor(1) as pool:
-        first = pool.submit(Group, Membership((1, 2), store.host, store.port, 60.0), 1)
-        with socket.create_connection(tuple(json.loads(store.get("0"))), 60.0) as stranger:
-            stranger.sendall(b"GET / HT")
-        with pytest.raises(PeerLostError, match="outside"):
-            first.result()
-
-
-def test_groups_work_with_a_torch_that_lacks_libuv(monkeypatch):
-    def store_on_windows(*arguments, use_libuv=True, **options):
-        assert not use_libuv
-        return real_store(*arguments, use_libuv=False, **options)
-
-    real_store = torch.distributed.TCPStore
-    monkeypatch.setattr(torch.distributed, "TCPStore", store_on_windows)
-    assert in_group(2, lambda group: group.all_gather(torch.tensor(group.rank)).tolist()) == [[0, 1]] * 2
+def test_a_peer_without_the_groups_secret_is_refused():
+    with (
+        invited(2) as (membership, listeners),
+        closing(Group(replace(membership, secret=b"guessed"), 2, listeners[1])),
+        pytest.raises(PeerLostError, match="outside the group"),
+    ):
+        Group(membership, 1, listeners[0])
 
 
 def test_the_chosen_interface_applies_only_on_a_cluster(monkeypatch):

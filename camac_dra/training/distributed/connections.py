@@ -3,30 +3,32 @@
 The calling thread does all the work. A transport with threads of its own, such as torch's Gloo, spends
 milliseconds on each exchange waiting for them to be scheduled, because training keeps every core busy.
 
-Nothing is authenticated or encrypted. A member listens only while its group forms, and only on the address
-of its Ray node, which is loopback for a local Ray instance.
+Members sign their greetings with the group's secret; nothing is encrypted. A member listens only between
+sampling and learning, and only on the address of its Ray node, which is loopback for a local Ray instance.
 """
 
 from __future__ import annotations
 
+import hmac
 import ipaddress
-import json
 import os
 import selectors
 import socket
 import struct
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 
 import numpy as np
-from torch import distributed
+import psutil
 
 from camac_dra.utils.errors import ConfigurationError
 
+Address = tuple[str, int]  # host and port
 INTERFACE_VARIABLE = "GLOO_SOCKET_IFNAME"  # the one that torch.distributed reads
 
-_NUMBER = struct.Struct("<Q")  # a rank, or the length of a message in bytes
+_NUMBER = struct.Struct("<Q")  # the length of a message in bytes
+_SIGNATURE_SIZE = 32  # bytes
 # Unlike epoll, poll needs no system calls to register a socket. Windows has only select.
 _Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
@@ -59,9 +61,13 @@ def listening_address(host: str) -> str:
     return address
 
 
-def _first_address(interface: str) -> str:
-    import psutil  # comes with Ray, which a worker has imported
+def interface_of(host: str) -> str | None:
+    """Return the name of the network interface that has the address ``host``, if there is one."""
+    interfaces = psutil.net_if_addrs()
+    return next((name for name in interfaces if any(each.address == host for each in interfaces[name])), None)
 
+
+def _first_address(interface: str) -> str:
     for entry in psutil.net_if_addrs().get(interface, ()):
         if entry.family in (socket.AF_INET, socket.AF_INET6):
             return str(entry.address)
@@ -69,28 +75,29 @@ def _first_address(interface: str) -> str:
 
 
 def connect(
-    store: distributed.Store, host: str, rank: int, size: int, timeout: float
+    listener: socket.socket, addresses: Sequence[Address], rank: int, timeout: float, secret: bytes
 ) -> dict[int, socket.socket]:
-    """Return a non-blocking connection to each other member, by rank.
-
-    This member listens on ``host``. All members publish their addresses in ``store``.
+    """Return a non-blocking connection to each other member, given all listeners' addresses by rank.
 
     Raises:
-        OSError, RuntimeError: a member cannot be reached, or has not appeared after ``timeout`` seconds.
+        OSError: a member cannot be reached, or has not appeared after ``timeout`` seconds. Or a connection
+            comes from someone without the ``secret``.
     """
+
+    def sign(sender: int, receiver: int) -> bytes:
+        return hmac.digest(secret, f"{sender} to {receiver}".encode(), "sha256")
+
     connections = {}
-    with open_listener(host) as listener, ExitStack() as on_failure:
+    with ExitStack() as on_failure:
         listener.settimeout(timeout)
-        store.set(str(rank), json.dumps(listener.getsockname()[:2]))
         for peer in range(rank):
-            address = tuple(json.loads(store.get(str(peer))))
-            connections[peer] = on_failure.enter_context(socket.create_connection(address, timeout))
-            connections[peer].sendall(_NUMBER.pack(rank))
-        awaited = {_NUMBER.pack(peer): peer for peer in range(rank + 1, size)}
+            connections[peer] = on_failure.enter_context(socket.create_connection(addresses[peer], timeout))
+            connections[peer].sendall(sign(rank, peer))
+        awaited = {sign(peer, rank): peer for peer in range(rank + 1, len(addresses))}
         while awaited:
             connection = on_failure.enter_context(listener.accept()[0])
             connection.settimeout(timeout)
-            greeting = connection.recv(_NUMBER.size)
+            greeting = connection.recv(_SIGNATURE_SIZE)
             if greeting not in awaited:
                 raise ConnectionError("a connection came from outside the group")
             connections[awaited.pop(greeting)] = connection

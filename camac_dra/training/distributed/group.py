@@ -6,31 +6,28 @@ without affecting that code.
 
 from __future__ import annotations
 
+import secrets
 import socket
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
-from datetime import timedelta
+from dataclasses import dataclass, field
 
 import numpy as np
 import torch
-from torch import distributed
 
-from camac_dra.training.distributed.connections import connect, exchange, open_listener
+from camac_dra.training.distributed.connections import Address, connect, exchange
 from camac_dra.training.distributed.messages import Message, decode, encode
 from camac_dra.utils.errors import PeerLostError, first_line
-
-USE_LIBUV = False  # torch for Windows lacks it, and it pays off only with thousands of members
 
 
 @dataclass(frozen=True)
 class Membership:
-    """The members of a group, and the address at which they find each other."""
+    """The members of a group, and how they find and recognise each other."""
 
     workers: tuple[int, ...]  # worker indices, in the order of their ranks
-    host: str
-    port: int
+    addresses: tuple[Address, ...]  # of their listeners, by rank
     timeout: float  # seconds to wait for a silent member
+    secret: bytes = field(default_factory=secrets.token_bytes, repr=False)  # reaches members through Ray
 
 
 @dataclass
@@ -39,20 +36,6 @@ class ExchangeCost:
 
     seconds: float = 0.0  # including the wait for other members
     reductions: int = 0  # calls of `Group.all_reduce`
-
-
-def open_rendezvous(host: str) -> distributed.TCPStore:
-    """Return a store in which the members of one group publish their addresses. It listens on ``host``."""
-    listener = open_listener(host)  # torch would listen on all interfaces
-    port = listener.getsockname()[1]
-    return distributed.TCPStore(
-        host,
-        port,
-        is_master=True,
-        wait_for_workers=False,
-        master_listen_fd=listener.detach(),
-        use_libuv=USE_LIBUV,
-    )
 
 
 class Group:
@@ -66,26 +49,19 @@ class Group:
         size: the number of members.
     """
 
-    def __init__(self, membership: Membership, worker_index: int, host: str = "127.0.0.1") -> None:
-        """Listen on ``host``, and connect to the other members, which must do the same within the timeout."""
+    def __init__(self, membership: Membership, worker_index: int, listener: socket.socket) -> None:
+        """Connect to the other members, which must do the same within the timeout."""
         self.rank = membership.workers.index(worker_index)
         self.size = len(membership.workers)
         self._timeout = membership.timeout
         self._cost = ExchangeCost()
-        self._connections: dict[int, socket.socket] = {}  # by rank
-        if self.size == 1:
-            return
         try:
-            store = distributed.TCPStore(
-                membership.host,
-                membership.port,
-                timeout=timedelta(seconds=self._timeout),
-                use_libuv=USE_LIBUV,
+            self._connections = connect(
+                listener, membership.addresses, self.rank, self._timeout, membership.secret
             )
-            self._connections = connect(store, host, self.rank, self.size, self._timeout)
         except TimeoutError:
             raise PeerLostError(f"a peer did not join within the timeout of {self._timeout:.0f} s") from None
-        except (OSError, RuntimeError) as error:
+        except OSError as error:
             raise PeerLostError(first_line(error)) from None
 
     def close(self) -> None:

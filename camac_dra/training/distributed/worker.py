@@ -18,7 +18,7 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
 from camac_dra.training.algorithms.peers import Peers
-from camac_dra.training.distributed.connections import listening_address
+from camac_dra.training.distributed.connections import Address, listening_address, open_listener
 from camac_dra.training.distributed.group import ExchangeCost, Group, Membership
 from camac_dra.training.distributed.sharing import has_owners, make_peers
 from camac_dra.training.global_generators import seed_global_generators
@@ -57,6 +57,7 @@ class FragmentSummary:
     log_records: list[logging.LogRecord]
     seconds: float
     work_time: WorkTime
+    address: Address  # at which the worker awaits its peers, in case they form a new group
 
 
 @dataclass(frozen=True)
@@ -104,6 +105,7 @@ class Worker:
         with time_limit(seconds):
             fragment = self.runner.sample()
         self._fragments = [fragment]
+        self._listener = open_listener(self._host)
         return FragmentSummary(
             done=fragment.done,
             env_steps=fragment.env_steps,
@@ -116,6 +118,7 @@ class Worker:
             log_records=self._log.take(),
             seconds=time.monotonic() - started,
             work_time=fragment.work_time,
+            address=self._listener.getsockname()[:2],
         )
 
     def _restore(self, update: Update, counters: Counters) -> None:
@@ -191,12 +194,14 @@ class Worker:
         try:
             if self._group is None or membership != self._membership:
                 self._leave()
-                self._group = Group(membership, self.runner.worker_index, self._host)
+                with self._listener:
+                    self._group = Group(membership, self.runner.worker_index, self._listener)
                 self._membership = membership
                 self.learner.peers = make_peers(self.learner, self._group)
                 for name, batches in self.learner.recent_batches.items():
                     if not self.learner.peers.owns(name):
                         batches.clear()
+            self._listener.close()  # unused, if the group has stayed the same
             yield self._group
         except BaseException:
             self._leave()

@@ -18,7 +18,7 @@ from ray.exceptions import RayError, RayTaskError
 from camac_dra.models.files import tensors_to_arrays, to_plain
 from camac_dra.training.algorithms.learner import Learner, UpdateMetrics
 from camac_dra.training.distributed.advice import ExchangeAdvisor
-from camac_dra.training.distributed.group import Membership, open_rendezvous
+from camac_dra.training.distributed.group import Membership
 from camac_dra.training.distributed.sharing import assign_owners, has_owners
 from camac_dra.training.distributed.worker import (
     NEW_EPISODES,
@@ -72,7 +72,6 @@ class LearningWorkers(WorkerPool, Rollout):
         self._current_learners: set[int] = set()  # workers whose learner matches the main process's
         self._current_runners: set[int] = set()  # workers whose env runner matches `_sampling`
         self._membership: Membership | None = None
-        self._rendezvous: Any = None
         self._late: dict[int, tuple[str, ray.ObjectRef]] = {}  # overdue calls, by index
         self._slowest = {"sample": 0.0, "remember": 0.0, "learn": 0.0}  # longest call so far, in seconds
         self._slowest_before_failure = 0.0  # most CPU seconds that a member used before an exchange failed
@@ -165,11 +164,10 @@ class LearningWorkers(WorkerPool, Rollout):
         if has_owners(self._learner):
             for name, rank in assign_owners(self._learner.policies, len(workers)).items():
                 optimizers[rank][name] = tensors_to_arrays(self._learner.optimizers[name].state_dict())
-        # The old store is closed only afterwards, so that the new group has another port.
-        store = self._rendezvous = open_rendezvous(ray.util.get_node_ip_address())
+        addresses = tuple(summary.address for summary in self._sampled.values())
         slowest = max(self._slowest["sample"], self._slowest_before_failure)
         timeout = self._timeout_factor * (STRAGGLER_TIMEOUT + 3.0 * slowest)
-        return Membership(workers, store.host, store.port, timeout), optimizers
+        return Membership(workers, addresses, timeout), optimizers
 
     def _count_failure(self, reason: str) -> None:
         self._failures += 1
