@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Radio channels: every 15 minutes, each node of a sensor network chooses a channel and how much of its time
-# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size testbed has 50 nodes.
+# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size full has 50 nodes.
 
 about:
   problem: Battery-powered sensors choose radio channels on which their packets neither collide nor fade.
@@ -41,19 +41,7 @@ training:
   evaluation_interval: 24
 
 sizes:
-  full:
-    environment: {num_agents: 50, num_resources: 16, action_size: 33}
-    # The short training above is tuned for the small network only.
-    model: {learning_rate: 0.004}
-    training:
-      num_episodes: 960
-      fragment_length: null
-      batch_size: 2048
-      num_epochs: null
-      evaluation_interval: 20
-      evaluation_episodes: 10
-      evaluation_time_limit: 900.0  # mostly spent on finding the best schedule
-  testbed:  # the problem of `full`, with a short training that is tuned for it
+  full: &full
     environment: {num_agents: 50, num_resources: 16, action_size: 33}
     training:
       switch_cost: 0.3  # without it, nodes may settle on hopping at random
@@ -62,4 +50,5 @@ sizes:
       fragment_length: 8
       batch_size: 512
       evaluation_episodes: 4
-      evaluation_time_limit: 900.0
+      evaluation_time_limit: 900.0  # mostly spent on finding the best schedule
+  testbed: *full  # named after the 50 nodes in Grenoble

@@ -2,7 +2,7 @@
 
 Run it with ``python experiments/benchmarks/scenarios/iot.py``; ``--help`` lists the options. Each seed trains
 on 13 nodes and 4 channels, and its best checkpoint is also evaluated at the full size of 50 nodes and 16
-channels, beside one that trained there with ``--size testbed``.
+channels, beside one that trained there with ``--size full``.
 ``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
 """
 
@@ -40,7 +40,7 @@ def main() -> int:
     options, settings = parse_options(__doc__, FILES)
     transferred = full_size_variants(options, "links")
     native = [
-        replace(variant, name=f"{variant.name}, trained as testbed", training_size="testbed")
+        replace(variant, name=f"{variant.name}, trained there", training_size="full")
         for variant in transferred
     ]
     run("iot", options, settings, [*transferred, *native], draw_channels)
