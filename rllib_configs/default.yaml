@@ -28,7 +28,7 @@ environment:  # the agents and the resources that they share
   reward_function: efficiency  # or fairness, hybrid, weighted (several objectives)
 
   observation_type: partial  # own state plus sums over neighbours; graph: each neighbour; full: all agents
-  topology: fully_connected  # the communication graph; also ring, grid, random, star, tree, ...
+  # topology: ring  # the communication graph, by default fully_connected; also grid, random, star, tree, ...
   action_type: discrete  # one level for all resources; multi_discrete: one for each; continuous: any amount
 
 model:

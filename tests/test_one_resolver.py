@@ -19,9 +19,12 @@ from camac_dra.models import DQNAgent
 from camac_dra.rllib import ConflictResolution
 from camac_dra.run import main
 from camac_dra.training import Trainer
+from camac_dra.utils.config.code_settings import stored_config
 from camac_dra.utils.config.config_loader import as_portable_dict, build_config
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
+from tests.deployment.small_deployments import ConstantPolicy, make_config
+from tests.deployment.test_deployment import deploy
 
 HERE = "tests.test_one_resolver"
 PROBLEM = {"num_agents": 4, "weights": [1, 2, 5, 9], "contention": 0.0, "max_episode_length": 20, "seed": 0}
@@ -95,15 +98,25 @@ def as_alias(resolver):
     return greedy_grants(VectorEnvironment(config))
 
 
-def as_callback(resolver):
-    env = VectorEnvironment(PROBLEM)
+def under_protocol(resolver):
+    problem = {
+        **PROBLEM,
+        "contention": 1.0,
+        "max_multiple": 3.0 + 1e-12,
+    }  # a protocol lifts the default limit
+    coordination = {"protocol": "gossip", "conflict_resolver": resolver}
+    return greedy_grants(VectorEnvironment({"environment": problem, "coordination": coordination}))
+
+
+def as_callback(resolver, **settings):
+    env = VectorEnvironment({**PROBLEM, **settings})
     vector = SimpleNamespace(envs=[SimpleNamespace(unwrapped=env)])
     ConflictResolution(resolver).on_environment_created(env=vector)
     return greedy_grants(env)
 
 
-def in_protocol(resolver, kind=Protocol):
-    env = Environment(PROBLEM)
+def in_protocol(resolver, kind=Protocol, **settings):
+    env = Environment({**PROBLEM, **settings})
     with MessageBus(backend="local") as bus:
         agents = [Agent(name, env, SimpleNamespace(act=lambda _: 9), bus=bus) for name in env.agent_ids]
         protocol = kind(resolver=resolver)
@@ -118,7 +131,12 @@ class Passing(Protocol):
 
 @each_form
 @pytest.mark.parametrize(
-    "place", [as_setting, as_alias, as_callback, in_protocol, partial(in_protocol, kind=Passing)]
+    "place",
+    [
+        *(as_setting, as_alias, as_callback, in_protocol, partial(in_protocol, kind=Passing), under_protocol),
+        partial(as_callback, agreement="weighted", contention=1.0),
+        lambda resolver: in_protocol(None, mechanism=resolver, contention=1.0),
+    ],
 )
 def test_every_form_gives_the_same_grants_in_every_place(place, resolver, caplog):
     expected = as_setting("priority")
@@ -263,10 +281,45 @@ def test_resolver_with_arguments_is_named_when_saved_and_when_loaded(tmp_path, c
     assert f"was {HERE}.Delegating, which cannot be imported" in " ".join(capsys.readouterr().err.split())
 
 
-def test_resolver_behind_a_protocol_gets_a_warning_in_every_place(caplog):
-    build_config({"coordination": {"protocol": "gossip", "conflict_resolver": "max_min"}})
-    VectorEnvironment({**PROBLEM, "agreement": "weighted"}).set_mechanism(by_weight)
-    with MessageBus(backend="local") as bus:
-        Protocol().initiate([Agent("agent_0", Environment({"mechanism": "drf"}), DQNAgent(64, 10), bus=bus)])
-    assert [message.split()[1] for message in caplog.messages] == ["'max_min'", "by_weight", "'drf'"]
-    assert all("does not decide who gives way" in message for message in caplog.messages)
+def test_resolver_under_a_protocol_runs_once_and_wastes_no_capacity():
+    def half(requests, capacity, groups, **others):
+        return by_weight(requests, capacity, groups, **others) / 2
+
+    for resolver in (half, "whole", "weighted_random"):
+        agreed = as_setting(resolver, agreement="proportional", contention=1.0)
+        np.testing.assert_allclose(agreed, as_setting(resolver))
+
+
+def test_objective_beside_a_resolver_is_refused_unless_the_resolver_overrides_it():
+    with pytest.raises(ConfigurationError, match=r"objective: 'weighted' has no effect with .* 'max_min'"):
+        build_config(
+            "specification", {"coordination.objective": "weighted", "environment.mechanism": "max_min"}
+        )
+    for resolver in ("max_min", "proportional"):
+        assert (
+            build_config("consensus", {"coordination.conflict_resolver": resolver}).agreement
+            == "proportional"
+        )
+
+
+def test_stored_run_keeps_the_rule_that_decided_in_its_training():
+    config = build_config({"coordination": {"protocol": "gossip", "conflict_resolver": "max_min"}})
+    settings = as_portable_dict(config)
+    assert stored_config(settings) == config
+    settings["coordination"]["objective"] = "weighted"  # as in a run whose resolver was idle
+    old = stored_config(settings)
+    assert (old.agreement, old.environment.mechanism) == ("weighted", "proportional")
+    assert stored_config(settings, {"environment.mechanism": "max_min"}).agrees_by_resolver
+
+
+@pytest.mark.slow
+@pytest.mark.ray
+@pytest.mark.usefixtures("ray_cluster")
+def test_deployed_agents_get_the_grants_of_the_resolver():
+    config = make_config("distributed_consensus", conflict_resolver="weighted_random")
+    env = VectorEnvironment(config.environment.with_value("contention", 0.0))
+    env.reset(3)
+    with deploy(config, ConstantPolicy(), agents_per_actor=2) as deployment:
+        for _ in range(STEPS):
+            expected = env.step(np.full((1, 4), 9)).info["grants"][0]
+            np.testing.assert_allclose(deployment.step().grants, expected, rtol=1e-9)

@@ -157,7 +157,4 @@ def test_configurations_in_the_specification_load_unchanged(
         for section, settings in yaml.safe_load(text).items():
             assert settings.items() <= config[section].items()
     assert config == ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")
-    (warning,) = {
-        message.partition(" (line")[0] for message in caplog.messages
-    }  # the guide sets a protocol too
-    assert warning.startswith("coordination.conflict_resolver: 'weighted_random' does not decide")
+    assert not caplog.messages

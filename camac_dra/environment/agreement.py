@@ -105,6 +105,7 @@ class PriceAgreement:
     # All bids are seen instantly here. Protocols that exchange the bids report their own cost.
     rounds = 1
     messages = 0
+    yields_to_resolver = True  # see `EnvironmentConfig.has_own_resolver`
 
     def demand(self, requests: FloatArray, weights: FloatArray, queues: FloatArray) -> FloatArray:
         """Return each agent's demand at each price (..., N, L, R).

@@ -11,7 +11,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.validation import settled, warn_once
+from camac_dra.utils.config.validation import report_unused, settled
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
@@ -42,10 +42,12 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
             section names a third-party environment.
     """
     if isinstance(config, Mapping):
-        config, ignored = settled(config if "environment" in config else {"environment": config})
-        for path, reason in ignored.items():
-            if path.startswith(("environment.", "coordination.")):  # other sections are reported elsewhere
-                warn_once(f"{path}: {reason}")
+        sections = config if "environment" in config else {"environment": config}
+        config, ignored = settled(sections)
+        own = {
+            path: why for path, why in ignored.items() if path.startswith(("environment.", "coordination."))
+        }
+        report_unused(own, None, getattr(sections["environment"], "is_inherited", None))
     section: EnvironmentConfig = config.environment if isinstance(config, Config) else config
     section = section.with_value("agreement", config.agreement)
     if section.factory is not None:

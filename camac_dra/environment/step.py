@@ -93,6 +93,7 @@ class Step:
     state: EnvironmentState  # before the step
     order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one
+    by_resolver: bool = False  # the agents agree to request what the conflict resolver grants
 
     def simulate(self, requests: np.ndarray, repeats: int = 1, *, in_place: bool = False) -> StepOutcome:
         """Return the outcome that ``requests`` would have in this step, without side effects.
@@ -124,7 +125,10 @@ class Step:
             agreed, paid = clear_market(requests, available, self.contention_model.groups)
         else:
             agreed = requests if self.agree is None else self.agree(requests, repeats)
-        resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)
+        resolution = self.contention_model.resolve(
+            agreed, capacity, weights, order, max_request, in_advance=self.by_resolver
+        )
+        agreed = resolution.grants if self.by_resolver else agreed
         settled = _settle_method(self.dynamics, in_place)(world, draw, resolution.grants)
         return StepOutcome(requests, agreed, resolution, *settled, paid)
 

@@ -40,7 +40,6 @@ from camac_dra.environment.state import EnvironmentState, Outcome, repeated
 from camac_dra.environment.step import Step, build_state
 from camac_dra.environment.topology import CurrentTopology, Topology
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
@@ -141,9 +140,11 @@ class VectorEnvironment:
         self._topology = CurrentTopology(
             Topology.generate(self.config.topology, self.agent_ids, self.config.topology_options)
         )
-        self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
+        self._dynamics = self._configured_dynamics = dynamics(
+            self.config, self.constraints, num_envs // alike
+        )
         self._preferences = Preferences(self.config, num_envs)
-        self._observer = self._build_observer()
+        self._observer = self._build_observer(self._dynamics)
         self._reader = RequestReader(self.config, self.constraints, num_envs)
         self._contention_model = ContentionModel(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
@@ -155,7 +156,7 @@ class VectorEnvironment:
         self._over = True
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
-    def _build_observer(self) -> Observer:
+    def _build_observer(self, dynamics: Dynamics) -> Observer:
         """Create the `Observer` that builds the agents' observations.
 
         Observations include the share of the episode that has elapsed. If the environment runs one endless
@@ -166,9 +167,22 @@ class VectorEnvironment:
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
         num_preferences = self._preferences.num_features
         topology = cast(Topology, self._topology)
-        return make_observer(
-            config, self.constraints, topology, self.dynamics, self.num_envs, num_preferences
-        )
+        return make_observer(config, self.constraints, topology, dynamics, self.num_envs, num_preferences)
+
+    @property
+    def dynamics(self) -> Dynamics:
+        """The scenario. Assigning one ends the running episodes, and must keep the observations' shape."""
+        return self._dynamics
+
+    @dynamics.setter
+    def dynamics(self, dynamics: Dynamics) -> None:
+        observer = self._build_observer(dynamics)
+        if observer.shape != self._observer.shape:
+            raise ConfigurationError(
+                f"dynamics: changes the observations' shape from {self._observer.shape} to "
+                f"{observer.shape}. Create a new environment with environment.dynamics.kind"
+            )
+        self._dynamics, self._observer, self._over = dynamics, observer, True
 
     @property
     def topology(self) -> Topology:
@@ -232,14 +246,23 @@ class VectorEnvironment:
         step = self._trial_step()
         return replace(step, agree=None).simulate(clipped).resolution.grants
 
-    def agreed(self, requests: np.ndarray) -> np.ndarray:
+    @property
+    def agrees_by_resolver(self) -> bool:
+        """Whether the conflict resolver decides who gives way, in place of the protocol's objective."""
+        return getattr(self.agreement, "yields_to_resolver", False) and self.config.has_own_resolver
+
+    def agreed(self, requests: np.ndarray, *, by_resolver: bool = False) -> np.ndarray:
         """Return the requests (B, N, R) as they would be after coordination, without taking a step.
 
         Ordinary ``requests`` (B, N, R) pass through the agents' agreement, a rule that may reduce them, if
-        one is set. Bids (B, N, P, R) are turned into requests by clearing the market.
+        one is set. Bids (B, N, P, R) are turned into requests by clearing the market. With ``by_resolver``,
+        the conflict resolver reduces them, whatever the agreement.
         """
         clipped = self._reader.from_amounts(requests, self.state)
-        return self._trial_step().simulate(clipped).requests
+        step = self._trial_step()
+        return (
+            (replace(step, agree=None, by_resolver=True) if by_resolver else step).simulate(clipped).requests
+        )
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
         """Return the value (B, N) that each agent would earn from ``grants`` (B, N, R), without stepping."""
@@ -332,8 +355,6 @@ class VectorEnvironment:
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
         """Switch to another conflict resolver, in any form of ``environment.mechanism``, between episodes."""
         config = self.config.with_value("mechanism", as_mechanism(mechanism))
-        if self.agreement is not None and (reason := config.describe_unused_mechanism()):
-            warn_once(f"environment.mechanism: {reason}")
         self._contention_model = ContentionModel(config, self.constraints)
         self.config = config
 
@@ -499,13 +520,14 @@ class VectorEnvironment:
         """
         state = self.state
         agree = None
-        if self.agreement is not None:
+        by_resolver = self.agrees_by_resolver
+        if self.agreement is not None and not by_resolver:
             context = AgreementContext.build(
                 self.constraints, state.capacity, state.weights, state.offer.most
             )
             agree = partial(apply_agreement, self.agreement, context)
         order = self._contention_model.order(state.offer.order, state.weights, rng)
-        return Step(self.dynamics, self._contention_model, state, order, agree)
+        return Step(self.dynamics, self._contention_model, state, order, agree, by_resolver)
 
     def _build_result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]

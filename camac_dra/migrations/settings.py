@@ -147,6 +147,23 @@ def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
 # Migrations that need code
 
 
+def drop_idle_resolver(stored: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a run's stored settings without a conflict resolver that decided nothing in its training.
+
+    Such a run lists an objective beside a protocol. One whose resolver decides has no objective.
+    """
+    settings = _copy_nested(stored)
+    environment, coordination = (
+        _section_of(settings, f"{name}.")[0] for name in ("environment", "coordination")
+    )
+    agrees = coordination.get("protocol", "none") != "none" or environment.get("agreement")
+    is_auction = environment.get("mechanism") == "highest_bid" or environment.get("action_type") == "priority"
+    if agrees and "objective" in coordination and not is_auction:
+        environment.pop("mechanism", None)
+        coordination.pop("conflict_resolver", None)
+    return settings
+
+
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
     """Adjust a configuration saved by commit 05a069e so that its values keep their original meaning.
 

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Generic, TypeVar
 
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ConfigurationError
 
 Value = TypeVar("Value")
 
@@ -63,13 +64,10 @@ class Default(str):
 
 
 class Fixed(Generic[Value]):
-    """An attribute that only the constructor sets. Assigning another value later causes a warning.
-
-    The value is stored nonetheless, as released programs may rely on reading it.
-    """
+    """An attribute that only the constructor sets. Assigning another value raises `ConfigurationError`."""
 
     def __init__(self, remedy: str) -> None:
-        """``remedy`` is the warning's last sentence, which names the alternative."""
+        """``remedy`` is the error's last sentence, which names the alternative."""
         self._remedy = remedy
 
     def __set_name__(self, owner: type, name: str) -> None:
@@ -77,9 +75,8 @@ class Fixed(Generic[Value]):
 
     def __set__(self, instance: object, value: Value) -> None:
         if not is_same(vars(instance).get(self._name, value), value):
-            warn_once(
-                f"{type(instance).__name__}.{self._name} was assigned a new value, but the object was built "
-                f"for the old one. {self._remedy}"
+            raise ConfigurationError(
+                f"{type(instance).__name__}.{self._name} cannot be changed. {self._remedy}"
             )
         vars(instance)[self._name] = value
 

@@ -91,7 +91,7 @@ env.results("agents episode_measures episodes_begun")
 env.constructor(config={**PROBLEM, "seed": 7}, agreement=lambda requests, context: 0.1 * requests)
 env.override("advance observations infos")
 env.override("reset step", lambda one: trainer_of(one).evaluate(1))
-env.override("step_requests", trainer_of, warns="step_requests is not called by a Trainer")
+env.override("step_requests", trainer_of, refused="step_requests is not called by a Trainer")
 env.override("close", left)
 env.call("reset", {}, seed=7)
 for method in ("step", "advance"):
@@ -108,22 +108,22 @@ env.assign("topology", lambda _: Topology(AGENTS, LINE))
 env.assign("topology", lambda _: Topology(AGENTS, LINE), lambda one: trainer_of(one).train(1))
 env.assign("topology", lambda _: Topology(AGENTS[::-1]), refused="the environment's agents, in their order")
 env.assign("topology", "ring", refused="must be a Topology")
-env.assign("topology", lambda _: Lonely(AGENTS), warns="get_neighbors is overridden")
-env.assign("config", lambda one: {**one.config, "seed": 7}, warns=r"env.config\['seed'\] was changed to 7")
-env.assign("resources", lambda one: Grudging(one.resources.capacities), warns="allocate is overridden")
+env.assign("topology", lambda _: Lonely(AGENTS), refused="get_neighbors is overridden")
+env.assign("config", lambda one: {**one.config, "seed": 7}, refused=r"env.config\['seed'\] was changed to 7")
+env.assign("resources", lambda one: Grudging(one.resources.capacities), refused="allocate is overridden")
 env.assign(
     "resources",
     lambda one: ResourcePool({**one.resources.capacities, "cpu": 1.0}),
-    warns=r"capacities\['cpu'\] was changed",
+    refused=r"capacities\['cpu'\] was changed",
 )
-env.assign("agent_ids", AGENTS[::-1], warns="agent_ids was assigned")
-env.assign("resource_ids", lambda one: one.resource_ids[::-1], warns="resource_ids was assigned")
+env.assign("agent_ids", AGENTS[::-1], refused="agent_ids cannot be changed")
+env.assign("resource_ids", lambda one: one.resource_ids[::-1], refused="resource_ids cannot be changed")
 env.assign("running", False, lambda one: one.step(None), after=played)
 env.assign("action_space", spaces.Discrete(2), trainer_of, refused="do not match the action space")
 env.assign("observation_space", spaces.Box(0.0, 1.0, (2,)), trainer_of, refused="64")
 env.assign("coordination", lambda one: one.coordination.with_value("sync_interval", 1), synchronised)
 env.assign(
-    "coordination", lambda one: one.coordination.with_value("protocol", "gossip"), warns="does not run"
+    "coordination", lambda one: one.coordination.with_value("protocol", "gossip"), refused="does not run"
 )
 env.row(
     "resources", lambda custom: custom and env.build().resources.allocate("cpu", 1.0), warns="only records"
@@ -170,13 +170,13 @@ topology = Subject(Topology, graph, lambda: {"agents": AGENTS, "connections": LI
 topology.called_by_users("generate get_diameter")
 topology.results("version")
 topology.constructor(agents=AGENTS[::-1], connections=LINE[:1])
-topology.assign("agents", AGENTS[::-1], warns="agents was assigned")
+topology.assign("agents", AGENTS[::-1], refused="agents cannot be changed")
 topology.assign("changes", np.array([[0.0, 2.0, 1.0]]), observed)
 topology.override("add_edge", lambda one: graph(one.generate("edges", AGENTS, with_edge(0, 1))))
 topology.override("add_edge", repr, warns="add_edge is not called for the constructor")
 topology.override("is_connected", lambda one: one.get_diameter())
 topology.override("neighbor_arrays", lambda one: observed(one, observation_type="graph"))
-topology.override("get_neighbors", observed, warns="get_neighbors is overridden")
+topology.override("get_neighbors", observed, refused="get_neighbors is overridden")
 topology.call(
     "add_edge",
     {"agent1": "agent_0", "agent2": "agent_2"},
@@ -383,7 +383,7 @@ declare("shared_metrics", ("nonsense",), simulated, refused="must be a tuple of 
 dynamics.assign("settings", Demanding(), simulated_itself)
 dynamics.assign("shuffles_instances", True, instances)
 for name in ("problem", "constraints", "num_envs", "episode_length", "num_agents", "num_resources", "cells"):
-    dynamics.assign(name, 9, warns=f"{name} was assigned")
+    dynamics.assign(name, 9, refused=f"{name} cannot be changed")
 dynamics.call("choose_instances", {"count": 9, "rng": None, "episode": 4}, count=3, episode=5)
 dynamics.row(
     "choose_instances(rng)",

@@ -108,8 +108,8 @@ base.override("forward outputs", lambda one: trainer_of(one).evaluate(1))
 base.override("get_config training_state", saved)
 base.override("load_training_state", reloaded)
 base.override("make_decider", lambda one: wrap_in_actor(one, spaces.Discrete(4)).make_decider())
-base.assign("input_size", 3, id, warns="input_size was assigned")
-base.assign("output_size", 3, warns="output_size was assigned")
+base.assign("input_size", 3, id, refused="input_size cannot be changed")
+base.assign("output_size", 3, refused="output_size cannot be changed")
 base.call("outputs", {"observations": STATES}, observations=-STATES)
 base.call("load", {"path": "1.pt"}, with_two_files, path="2.pt")
 base.call("save", {"path": "a.pt"}, lambda _, call: (call(), Path("a.pt").exists()), path="b.pt")
@@ -165,7 +165,7 @@ dqn.assign("observation_scaler", lambda _: shifted(ObservationScaler(SIZE)))
 dqn.override("forward")
 dqn.override("outputs", lambda one: wrap_in_actor(one, spaces.Discrete(4))(STATES))
 dqn.override("get_q_values", lambda one: one.select_action(STATES[0]))
-dqn.override("update select_action get_q_values", trainer_of, warns="which a Trainer does not call")
+dqn.override("update select_action get_q_values", trainer_of, refused="which a Trainer does not call")
 dqn.override(
     "forward", trainer_of, by=lambda self, state: -self.online(state), refused="changes the Q-values"
 )
@@ -196,13 +196,13 @@ policy.constructor(lambda one: list(one.state_dict()), normalize_observations=Tr
 policy.assign("actor", lambda _: policy.build(seed=1).actor)
 policy.assign("value", lambda _: policy.build(seed=1).value)
 policy.assign("return_scaler", lambda _: shifted(ReturnScaler()))
-policy.assign("action_space", spaces.Discrete(3), warns="action_space was assigned")
+policy.assign("action_space", spaces.Discrete(3), refused="action_space cannot be changed")
 policy.override(
     "forward",
     lambda one: trainer_of(one).evaluate(1),
     by=lambda self, state: -PolicyNetwork.forward(self, state),
 )
-policy.override("values", trainer_of, warns="values, which a Trainer does not call")
+policy.override("values", trainer_of, refused="values, which a Trainer does not call")
 for method in ("forward", "values"):
     policy.call(method, {"state": STATES}, state=-STATES)
 add_act_as(policy)
@@ -233,8 +233,8 @@ attention.constructor(num_heads=2, width=16)
 for name in ("query", "key", "value", "attended"):
     attention.assign(name, layer(SIZE, SIZE))
 attention.assign("mixer", layer(2 * SIZE, 8))
-attention.assign("num_heads", 2, warns="num_heads was assigned")
-attention.assign("width", 16, warns="width was assigned")
+attention.assign("num_heads", 2, refused="num_heads cannot be changed")
+attention.assign("width", 16, refused="width cannot be changed")
 attention.override("forward")
 attention.call("forward", {"queries": STATES}, queries=-STATES, keys=-STATES, values=-STATES, mask=MASK)
 

@@ -102,7 +102,7 @@ trainer.assign("model", lambda _: network(), refused="trainer.model was replaced
 trainer.row("model", with_a_new_layer, warns="were replaced after the Trainer was created")
 trainer.row("model", with_a_new_rate)
 trainer.assign("config", with_setting("model.learning_rate", 0.1), after=episode)
-trainer.assign("config", with_setting("training.optimizer", "sgd"), warns="training.optimizer was changed")
+trainer.assign("config", with_setting("training.optimizer", "sgd"), refused="training.optimizer was changed")
 trainer.assign("config", {}, refused="trainer.config must be a Config")
 trainer.assign(
     "metrics_tracker",
@@ -111,8 +111,8 @@ trainer.assign(
     after=episode,
 )
 trainer.override("score", stopping_early)
-trainer.override("train_episode", lambda one: one.train(1), warns="does not call Custom.train_episode")
-trainer.override("evaluate", stopping_early, warns=r"uses score\(\), not Custom.evaluate")
+trainer.override("train_episode", lambda one: one.train(1), refused="does not call Custom.train_episode")
+trainer.override("evaluate", stopping_early, refused=r"uses score\(\), not Custom.evaluate")
 trainer.call("train", {"num_episodes": 1}, num_episodes=2, num_steps=2)
 trainer.row(
     "train(num_steps)",
@@ -193,7 +193,7 @@ optimizer.row(
     "__init__(parts)", lambda custom: in_parts(custom, ("bias",)), warns="omits trainable parameters"
 )
 optimizer.assign("learning_rate", 0.1, after=stepped)
-optimizer.assign("parameters", lambda one: one.parameters[:1], warns="parameters was assigned")
+optimizer.assign("parameters", lambda one: one.parameters[:1], refused="parameters cannot be changed")
 optimizer.override("compute_gradients apply_gradients")
 for method in ("step", "compute_gradients"):
     optimizer.row(f"{method}(loss)", lambda custom, method=method: gradients(method, custom))
@@ -293,7 +293,7 @@ manager.constructor(stored_features=slice(2))
 manager.row("__init__(gamma)", lambda custom: credited(gamma=0.5 if custom else 1.0))
 manager.row("__init__(centralized_critic)", lambda custom: credited(centralized_critic=custom))
 manager.row("credit", lambda custom: credited(has_credit=not custom))
-manager.assign("env", lambda _: VectorEnvironment(PROBLEM), warns="env was assigned")
+manager.assign("env", lambda _: VectorEnvironment(PROBLEM), refused="env cannot be changed")
 manager.assign("observations", lambda one: -one.observations, after=begun)
 manager.assign("earned", lambda one: one.earned + 1.0, after=begun)
 manager.override("step")

@@ -9,6 +9,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.errors import TopologyError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
@@ -268,17 +269,21 @@ def test_distant_neighbours_are_observed_later(observation_type: str) -> None:
     assert [heard_at(weight, 1.0) for weight in (0.0, 1.0, 2.0, 5.0)] == [1, 2, 3, 6]
 
 
-def test_farthest_neighbours_are_dropped_if_the_observation_is_full(caplog: pytest.LogCaptureFixture) -> None:
+def test_more_neighbours_than_rows_are_refused_without_a_limit() -> None:
     env = VectorEnvironment(problem(num_agents=6, topology="ring", observation_type="graph"), NUM_ENVS)
+    env.topology.add_edge("agent_0", "agent_2")
+    with pytest.raises(TopologyError, match=r"agent_0 has 3 neighbours, .* rows for 2\. .*max_neighbors"):
+        env.reset()
+
+
+def test_farthest_neighbours_are_dropped_if_the_observation_is_full() -> None:
+    limited = problem(num_agents=6, topology="ring", observation_type="graph", max_neighbors=2)
+    env = VectorEnvironment(limited, NUM_ENVS)
     env.reset()
     for neighbour, weight in (("agent_2", 5.0), ("agent_3", 0.5), ("agent_4", 0.6)):
         env.topology.add_edge("agent_0", neighbour, weight)
         shape = env.step(np.zeros((NUM_ENVS, 6), int)).observations.shape
         assert shape[2:] == env.single_observation_space.shape
-    assert [record.getMessage() for record in caplog.records] == [
-        "agent_0 now has 3 neighbours but observes only the nearest 2. "
-        "Raise environment.max_neighbors to observe more"
-    ]
     rows = env.observations  # of agents 3 and 4, which are nearest
     np.testing.assert_array_equal(rows[:, 0, 1:], rows[:, [3, 4], 0])
 

@@ -17,12 +17,12 @@ EPISODES = 24  # 6 iterations of 4 episodes each
 
 @pytest.fixture
 def small(root: Path, tmp_path: Path) -> Any:
-    """Return a factory for small configurations that write to the test's temporary folder."""
+    """Return a factory for small configurations that write to the test's folder, for any algorithm."""
 
     def make(**overrides: Any) -> Config:
         values = {"training.num_episodes": EPISODES, "training.output_dir": str(tmp_path / "runs")}
         dotted = {name.replace("__", "."): value for name, value in overrides.items()}
-        return build_config(root / "rllib_configs" / "test.yaml", {**values, **dotted})
+        return build_config(root / "rllib_configs" / "test.yaml", {**values, **dotted}, refuse_unused="none")
 
     return make
 

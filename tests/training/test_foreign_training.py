@@ -26,12 +26,10 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import FileHandler
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config
 from tests.training.foreign_environments import HERE, Signals, Treasure, tells_the_truth
 from tests.training.small_runs import SignalAfter, assert_same_training, event_steps, resume, train
-from tests.training.stores import stores
 
 OWN = "tests.training.custom_model"
 CONVOLUTIONAL = f"{OWN}.Convolutional"
@@ -55,7 +53,8 @@ def foreign(folder: Path, factory: str = f"{HERE}.Signals", length: int = 5, **s
             "output_dir": str(folder),
         },
     }
-    return build_config(data, {name.replace("__", "."): value for name, value in settings.items()})
+    overrides = {name.replace("__", "."): value for name, value in settings.items()}
+    return build_config(data, overrides, refuse_unused="none")  # the settings above serve all algorithms
 
 
 # PettingZoo environments
@@ -595,12 +594,3 @@ def test_evaluate_command_that_resume_suggests_works(tmp_path: Path, capsys: Any
     assert main(["resume", str(run), "--trust", "--training.evaluation_episodes", "2"]) == 2
     _, arguments = capsys.readouterr().err.split(" -m camac_dra.run ")
     assert main(shlex.split(arguments)) == 0
-
-
-def test_options_that_an_override_drops_are_named(caplog: pytest.LogCaptureFixture) -> None:
-    warn_once.cache_clear()
-    config = stores({"load": 30.0, "levels": 4})
-    build_config(config, {"environment.factory_options.levels": 5})
-    assert not caplog.text
-    build_config(config, {"environment.factory_options": {"levels": 5}})
-    assert "and so drops load. To keep them, use --environment.factory_options.NAME" in caplog.text

@@ -84,7 +84,9 @@ RUNS: dict[str, tuple[str, dict[str, Any]]] = {
 
 def config_of(name: str, folder: Path) -> Config:
     shipped, settings = RUNS[name]
-    return build_config(shipped, {**SMALL, **settings, "training.output_dir": str(folder)})
+    return build_config(
+        shipped, {**SMALL, **settings, "training.output_dir": str(folder)}, refuse_unused="none"
+    )
 
 
 def test_gpu_test_configurations_cover_every_model_type(tmp_path: Path) -> None:

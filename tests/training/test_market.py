@@ -244,7 +244,7 @@ def test_settings_that_the_market_model_ignores_are_reset_to_their_defaults() ->
         "model": {"type": "market", "gamma": 0.5},
         "training": {"gae_lambda": 0.3},
     }
-    config = build_config(requested)
+    config = build_config(requested, refuse_unused="none")
     assert config.environment.observation_type == "partial"
     assert config.environment.mechanism == "proportional"
     assert config.environment.reward_function == "efficiency"
@@ -256,7 +256,7 @@ def test_settings_that_the_market_model_ignores_are_reset_to_their_defaults() ->
 
 def test_network_body_settings_are_applied_and_validated(capsys: pytest.CaptureFixture[str]) -> None:
     model = {"type": "market", "body": "gnn", "num_heads": 2, "hidden_sizes": [6], "message_size": 3}
-    config = build_config({"model": model})
+    config = build_config({"model": model}, refuse_unused="none")
     assert (config.model.num_heads, config.model.message_size) == (2, Config().model.message_size)
     with pytest.raises(ConfigurationError, match=r"num_heads: must divide model\.hidden_sizes \(\[5\]\)"):
         build_config({"model": {**model, "hidden_sizes": [5]}})

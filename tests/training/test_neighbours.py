@@ -301,7 +301,7 @@ def test_neighbours_that_are_never_heard_are_reported(tmp_path, caplog, settings
 
 def test_edges_in_a_complete_graph_are_reported(tmp_path, caplog):
     check_training_setup(secrets(tmp_path, environment__topology="fully_connected"))
-    assert "set environment.topology to edges" in caplog.text
+    assert "edges: this list has no effect with environment.topology 'fully_connected'" in caplog.text
 
 
 @pytest.mark.parametrize("name", ["message_delay", "message_loss"])

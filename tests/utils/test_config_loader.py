@@ -296,7 +296,7 @@ def test_data_file_is_found_after_the_project_moves(
 def test_derived_settings_round_trip(kind: str, credited: bool | None) -> None:
     """Otherwise a saved run could not be reloaded."""
     options = {"model": {"type": kind}, "coordination": {"protocol": "gossip"}}
-    config = build_config({**options, "training": {"factored_credit": credited}})
+    config = build_config({**options, "training": {"factored_credit": credited}}, refuse_unused="none")
     assert build_config(parse_yaml(as_yaml(config), "saved")) == config
 
 

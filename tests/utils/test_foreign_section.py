@@ -8,7 +8,6 @@ from typing import Any
 import pytest
 
 from camac_dra.utils.config.config_loader import as_dict, as_yaml, build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
@@ -73,13 +72,9 @@ def test_invalid_factory_settings_are_rejected(section: dict[str, Any], message:
         {"model": {"state_size": 18, "action_size": 5}},
     ],
 )
-def test_allocation_settings_are_ignored_when_an_environment_factory_is_set(
-    sections: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    warn_once.cache_clear()
-    assert foreign(**sections) == foreign()
-    assert caplog.messages
-    assert all("has no effect with environment.factory 'package.module.make'" in m for m in caplog.messages)
+def test_allocation_settings_are_refused_when_an_environment_factory_is_set(sections: dict[str, Any]) -> None:
+    with pytest.raises(ConfigurationError, match=r"has no effect with environment\.factory 'package"):
+        foreign(**sections)
 
 
 def test_trading_model_is_rejected_when_an_environment_factory_is_set() -> None:

@@ -21,7 +21,6 @@ from camac_dra.utils.config.requirements import (
     estimate_training,
     sampled,
 )
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from tests.forecasting import forecast_problem
 
@@ -228,7 +227,7 @@ def test_checking_a_configuration_does_not_call_its_factory(monkeypatch: pytest.
         ({"num_workers": 2}, 16),
         ({"num_workers": 64}, 1),
         ({"num_workers": 4, "total_envs": 10}, 3),
-        ({"num_workers": 4, "total_envs": 10, "num_envs": 7}, 7),
+        ({"num_workers": 4, "num_envs": 7}, 7),
         ({"num_workers": 2, "trainer": "rllib"}, 32),
         ({"num_workers": 2, "trainer": "rllib", "total_envs": 10}, 5),
     ],
@@ -247,10 +246,9 @@ def test_workers_do_not_enlarge_the_iterations_of_many_agents(total_envs):
     assert steps_per_iteration(2) == steps_per_iteration(0)
 
 
-def test_total_envs_is_reported_as_ignored_beside_num_envs(caplog):
-    warn_once.cache_clear()
-    build_config(None, {"training.total_envs": 64, "training.num_envs": 4})
-    assert "training.total_envs: 64 has no effect with training.num_envs 4" in caplog.text
+def test_total_envs_is_refused_beside_num_envs():
+    with pytest.raises(ConfigurationError, match=r"total_envs: 64 has no effect with training\.num_envs 4"):
+        build_config(None, {"training.total_envs": 64, "training.num_envs": 4})
 
 
 # Deadlines

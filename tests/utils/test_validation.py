@@ -142,19 +142,26 @@ def test_contradictory_settings_are_rejected(data: dict[str, Any], message: str)
         ("environment.max_neighbors", 3, {}),
         ("environment.message_delay", 2.0, {"environment.observation_type": "full"}),
         ("environment.observation_type", "full", {"model.type": "gnn"}),
-        ("environment.topology_options.file", __file__, {}),
+        ("environment.topology_options.file", __file__, {"environment.topology": "ring"}),
+        ("environment.topology_options.radius", 0.5, {"environment.topology": "tree"}),
+        ("environment.topology_options.seed", 1, {}),
+        (
+            "environment.topology_options.edges",
+            [{"agents": [0, 1]}],
+            {"environment.topology": "fully_connected"},
+        ),
         ("environment.dynamics.sessions", {"sessions": __file__}, {}),
         ("environment.reward_function", "hybrid", {"environment.reward_fn": "a.b"}),
         ("environment.baselines", ["a.b"], {}),
     ],
 )
-def test_setting_without_effect_is_ignored_with_one_warning(
+def test_inherited_setting_without_effect_is_ignored_with_one_warning(
     path: str, value: Any, beside: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     warn_once.cache_clear()
     data = apply_overrides(nested(path, value), beside)
-    config = validated(data, Origin("a.yaml", {path: "line 4"}))
-    validated(data, Origin("a.yaml", {path: "line 4"}))
+    config = validated(data, Origin("a.yaml", {path: "line 4"}), is_inherited=lambda _: True)
+    validated(data, Origin("a.yaml", {path: "line 4"}), is_inherited=lambda _: True)
     assert re.fullmatch(rf"{re.escape(path)}: .* has no effect with .* \(line 4\)", caplog.messages[0])
     assert len(caplog.messages) == 1
     assert config == validated(apply_overrides({}, beside)), "it is as if it had not been given"

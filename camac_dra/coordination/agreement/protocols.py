@@ -54,6 +54,7 @@ class ProtocolAgreement:
     rounds: int
     messages: int
     bytes: int
+    yields_to_resolver = True  # as its objective does
 
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
         """Return the agreed requests (B, N, R), which never exceed ``requests`` (B, N, R)."""

@@ -192,10 +192,9 @@ class Environment:
 
     @topology.setter
     def topology(self, topology: Topology) -> None:
-        if hasattr(self, "core"):
-            self.core.topology = topology
-        else:
-            warn_once(f"{type(self).__name__} assigns topology before super().__init__(), which replaces it")
+        if not hasattr(self, "core"):
+            raise ConfigurationError(f"{type(self).__name__} must assign topology after super().__init__()")
+        self.core.topology = topology
 
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.
@@ -204,10 +203,11 @@ class Environment:
         uses `config["seed"]`, and later episodes continue the same random number stream.
 
         Raises:
-            ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
+            ConfigurationError: the seed is not a non-negative integer, or `check_unused_parts` fails. The
+                state is left unchanged.
         """
+        check_unused_parts(self)
         self.core.reset(seed)
-        warn_of_unused_parts(self)
         self.running = True
         self._last_result = None
         self.episodes_begun += 1
@@ -389,35 +389,35 @@ class Environment:
         }
 
 
-def warn_of_unused_parts(env: Environment) -> None:
-    """Warn about changes to the parts of ``env`` that its steps do not read, such as ``env.config``."""
+def check_unused_parts(env: Environment) -> None:
+    """Raise `ConfigurationError` if a part that steps do not read was changed, such as ``env.config``."""
     config, capacities = env._as_built
-    _warn_of_edits("env.config", env.config, config)
-    _warn_of_edits("env.resources.capacities", env.resources.capacities, capacities)
+    _check_unedited("env.config", env.config, config)
+    _check_unedited("env.resources.capacities", env.resources.capacities, capacities)
     if env.coordination.protocol != "none" and env.core.agreement is None and config["action_type"] != "bids":
-        warn_once(
+        raise ConfigurationError(
             "env.coordination was given a protocol, which env.step does not run. Create a new environment"
         )
     for name in overridden_methods(env.resources, ResourcePool, ["allocate", "deallocate", "get_available"]):
-        warn_once(
+        raise ConfigurationError(
             f"env.resources.{name} is overridden, but the environment never calls it: the pool only records "
             "the grants. To decide them, set environment.mechanism"
         )
     if overridden_methods(env.topology, Topology, ["get_neighbors"]):
-        warn_once(
+        raise ConfigurationError(
             "env.topology.get_neighbors is overridden, but observations and protocols follow the topology's "
             "edges. To change them, assign a Topology with other connections"
         )
 
 
-def _warn_of_edits(path: str, record: Any, built: Any) -> None:
+def _check_unedited(path: str, record: Any, built: Any) -> None:
     if is_same(record, built):
         return
     if isinstance(record, Mapping) and isinstance(built, Mapping):
         for key, value in built.items():
-            _warn_of_edits(f"{path}[{key!r}]", plain(record.get(key, value)), plain(value))
+            _check_unedited(f"{path}[{key!r}]", plain(record.get(key, value)), plain(value))
     elif not isinstance(built, Mapping):  # a subclass may keep a configuration object of its own
-        warn_once(
+        raise ConfigurationError(
             f"{path} was changed to {shown(record)}, which has no effect on env or on training. Create a new "
             "environment with that setting"
         )

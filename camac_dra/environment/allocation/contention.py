@@ -88,14 +88,16 @@ class ContentionModel:
         weights: np.ndarray,
         order: np.ndarray | None,
         max_request: np.ndarray | None = None,
+        *,
+        in_advance: bool = False,
     ) -> Resolution:
         """Resolve requests (B, N, R) into grants.
 
         ``capacity`` has shape (B or 1, K, R); None selects the nominal capacity. ``max_request`` has shape
-        (B, N, R).
+        (B, N, R). With ``in_advance``, agents submit only their grants, so no capacity is overloaded.
         """
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
-        overload = np.maximum(load, 1.0) - 1.0
+        overload = np.zeros_like(load) if in_advance else np.maximum(load, 1.0) - 1.0
         share = self.granted_share_at(load)
         if capacity is None and self._fast_path:
             return Resolution(load, overload, share, requests * self.groups.min_or_default(share, 1.0))
@@ -110,6 +112,8 @@ class ContentionModel:
             grants[..., whole] = in_whole_units(
                 grants[..., whole], wanted[..., whole], available[..., whole], self.groups
             )
+        if in_advance:
+            load, share = self.groups.load(grants) * self.inverse(capacity), np.ones_like(share)
         return Resolution(load, overload, share, grants)
 
     def inverse(self, capacity: np.ndarray | None) -> np.ndarray:

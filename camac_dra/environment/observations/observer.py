@@ -27,7 +27,6 @@ The row continues with:
 
 from __future__ import annotations
 
-import logging
 from pkgutil import resolve_name
 from typing import Any, Protocol
 
@@ -40,11 +39,9 @@ from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.topology import Topology
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, TopologyError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.observations import observer_spec
-
-logger = logging.getLogger(__name__)
 
 # Indices of the per-resource features. The last three, the neighbours' demand, exist only with `partial`.
 (
@@ -314,13 +311,13 @@ class GraphObserver:
     M stays fixed when the topology changes. An agent with more than M neighbours sees only the M nearest.
     """
 
-    def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:
+    def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology, observes_all: bool) -> None:
         """Set up observations that include the neighbours' messages, which arrive in ``mailbox``."""
         self._own = own
         self._mailbox = mailbox
         self._topology = topology
         self._version = topology.version
-        self._degree = int(topology.degrees.max())
+        self._observes_all = observes_all
         self.shows_neighbours = True
         self.shape: tuple[int, ...] = (1 + mailbox.index.shape[1], own.size + 1)
 
@@ -332,9 +329,9 @@ class GraphObserver:
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, 1 + M, F + 1) float32; M is 0 unless ``shows_neighbours`` is set."""
         if self._topology.version != self._version:
+            self.check_topology()
             self._version = self._topology.version
             self._mailbox.connect()
-            self._warn_about_missing_rows()
         num_envs, agents = state.weights.shape
         rows = self._own.rows(state)  # (B, N, F)
         if not self.shows_neighbours:
@@ -346,22 +343,14 @@ class GraphObserver:
         out[:, :, 1:, -1] = self._mailbox.heard
         return out
 
-    def _warn_about_missing_rows(self) -> None:
-        """Warn if an agent has more neighbours than fit into its observation.
-
-        The warning is logged when the limit is first exceeded, not in every step.
-        """
-        rows = self.shape[0] - 1
-        before = self._degree
+    def check_topology(self) -> None:
+        """Raise `TopologyError` if agents are to observe all neighbours, but one lacks the rows."""
         degrees = self._topology.degrees
-        self._degree = int(degrees.max())
-        if before <= rows < self._degree:
-            logger.warning(
-                "%s now has %d neighbours but observes only the nearest %d. Raise environment.max_neighbors "
-                "to observe more",
-                self._topology.agents[int(degrees.argmax())],
-                self._degree,
-                rows,
+        if self._observes_all and degrees.max() >= self.shape[0]:
+            raise TopologyError(
+                f"{self._topology.agents[int(degrees.argmax())]} has {degrees.max()} neighbours, but its "
+                f"observation has rows for {self.shape[0] - 1}. Create the environment with "
+                "environment.max_neighbors, the number of nearest neighbours to observe"
             )
 
 
@@ -466,8 +455,7 @@ def make_observer(
     length = config.max_episode_length
     if config.observation_type == "graph":
         max_neighbors = config.max_neighbors or int(topology.degrees.max())
-        return GraphObserver(
-            own, Mailbox(topology, num_envs, own.size, delay, loss, max_neighbors, length), topology
-        )
+        mailbox = Mailbox(topology, num_envs, own.size, delay, loss, max_neighbors, length)
+        return GraphObserver(own, mailbox, topology, observes_all=config.max_neighbors is None)
     demand = NeighbourDemand(topology, num_envs, config.num_resources, delay, loss, length)
     return PartialObserver(own, demand, constraints.fair_share, topology, config.observation_size)

@@ -8,10 +8,11 @@ import numpy as np
 import torch
 
 from camac_dra.coordination.agreement import ProtocolAgreement
-from camac_dra.environment.adapters.dicts import Environment, warn_of_unused_parts
+from camac_dra.environment.adapters.dicts import Environment, check_unused_parts
 from camac_dra.environment.agreement import AGREEMENTS
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.observations.observer import GraphObserver
 from camac_dra.environment.rewards.reward import Rewarder
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -20,7 +21,6 @@ from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import function_of, overridden_methods
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
@@ -86,7 +86,8 @@ def find_core_change(core: VectorEnvironment) -> str | None:
     )
     unchanged = {
         "core": _is_plain(core, VectorEnvironment),
-        "core.dynamics": _is_plain(core.dynamics, dynamics_class(config)),
+        "core.dynamics": core.dynamics is core._configured_dynamics
+        and _is_plain(core.dynamics, dynamics_class(config)),
         "core.rewarder": _is_plain(core.rewarder, Rewarder)
         and core.rewarder.credit == (config.credit or "individual"),
         "core.constraints": all(
@@ -109,16 +110,18 @@ def _is_plain(instance: Any, kind: Any) -> bool:
     return type(instance) is kind and not any(callable(getattr(kind, name, None)) for name in vars(instance))
 
 
-def warn_of_unused_changes(env: Environment) -> None:
-    """Warn about user changes to ``env`` that have no effect, such as edits to ``env.config``."""
+def check_unused_changes(env: Environment) -> None:
+    """Raise a `CamacError` for changes that training would ignore, such as edits to ``env.config``."""
     if not isinstance(env, Environment):
         return
     name = type(env).__name__
     if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
         env, Environment, ["step"]
     ):
-        warn_once(f"{name}.step_requests is not called by a Trainer. Override step() instead")
-    warn_of_unused_parts(env)
+        raise ConfigurationError(f"{name}.step_requests is not called by a Trainer. Override step() instead")
+    if isinstance(env.core._observer, GraphObserver):
+        env.core._observer.check_topology()
+    check_unused_parts(env)
 
 
 # Models
@@ -149,12 +152,7 @@ def changes_outputs(model: BaseModel) -> bool:
 
 
 def check_model(model: BaseModel) -> None:
-    """Warn if the user's model overrides methods that a `Trainer` never calls.
-
-    Raises:
-        ModelError: the model is a `DQNAgent` whose custom ``forward`` changes the Q-values that its built-in
-            layers compute. A `Trainer` does not support this.
-    """
+    """Raise `ModelError` if a `Trainer`, which uses a built-in model's layers, would skip the user's code."""
     base = _built_in_base(model)
     if base is None:
         return
@@ -169,9 +167,9 @@ def check_model(model: BaseModel) -> None:
             "target.torso. Alternatively, subclass BaseModel to train a custom forward() with PPO"
         )
     if methods := overridden_methods(model, base, skipped):
-        warn_once(
+        raise ModelError(
             f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it uses the model's "
-            "layers directly. To run your code, write a custom loop around env.step"
+            "layers directly. Rename or remove the override, or write your own loop around env.step"
         )
 
 

@@ -8,7 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.config_loader import build_config, import_path
+from camac_dra.migrations.settings import drop_idle_resolver
+from camac_dra.utils.config.config_loader import build_config, import_path, is_within
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName, importing_only
 from camac_dra.utils.job_paths import relocated_job_path
@@ -31,7 +32,9 @@ def stored_config(
         ConfigurationError: a setting is invalid.
     """
     with importing_only(iter_strings(overrides)):
-        config = build_config(map_paths(dict(settings), relocated_job_path), overrides)
+        config = build_config(
+            map_paths(drop_idle_resolver(settings), relocated_job_path), overrides, refuse_unused="overrides"
+        )
     untrusted = untrusted_code(config, overrides, trust)
     for path, companions in CODE_SETTINGS.items():
         if untrusted.keys() & {path, *companions}:
@@ -85,11 +88,6 @@ def _is_supplied(path: str, value: Any, overrides: Mapping[str, Any]) -> bool:
     paths = next((pair for pair in TWO_NAMES if path in pair), (path,))
     supplied = [given for name, given in overrides.items() if any(is_within(own, name) for own in paths)]
     return set(iter_strings(value)) <= set(iter_strings(supplied))
-
-
-def is_within(path: str, section: str) -> bool:
-    """Return whether the setting at ``path`` is ``section`` or a part of it."""
-    return f"{path}.".startswith(f"{section}.")
 
 
 def find_code_settings(config: Config) -> dict[str, Any]:

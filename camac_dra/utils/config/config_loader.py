@@ -5,10 +5,11 @@ from __future__ import annotations
 import copy
 import os
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import cache
 from pathlib import Path
 from types import ModuleType
-from typing import Any, NoReturn
+from typing import Any, Literal, NoReturn
 
 from camac_dra.utils.config.config_file import (
     MAX_CONFIG_BYTES,
@@ -20,11 +21,13 @@ from camac_dra.utils.config.config_file import (
 )
 from camac_dra.utils.config.loaded_config import LoadedConfig
 from camac_dra.utils.config.validation import (
+    ARGUMENTS,
     checked,
     dumped,
     invalid,
     plain,
     plain_settings,
+    settled,
     shown,
     validated,
     warn_once,
@@ -46,6 +49,15 @@ FUNCTIONS = (
     ("environment", "mechanism"),
     ("coordination", "conflict_resolver"),
 )
+# Mappings of options, and the setting that names the code that takes them.
+_OPTIONS = {
+    **{path: "model.type" if path == "model.options" else "environment.factory" for path in ARGUMENTS},
+    **{
+        f"environment.dynamics.{name}": "environment.dynamics.kind"
+        for name in ("options", "options.evaluation", "synthetic", "replay", "sessions")
+    },
+    "environment.topology_options": "environment.topology",
+}
 Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 
@@ -120,7 +132,11 @@ class EnvironmentValidator:
 
 
 def build_config(
-    source: Source = None, overrides: Mapping[str, Any] | None = None, size: str | None = None
+    source: Source = None,
+    overrides: Mapping[str, Any] | None = None,
+    size: str | None = None,
+    *,
+    refuse_unused: Literal["all", "overrides", "none"] = "all",
 ) -> Config:
     """Return a validated `Config` from a file, a dict or the defaults, with overrides applied.
 
@@ -130,6 +146,8 @@ def build_config(
         overrides: values by dotted path, as on the command line.
         size: the name of a preset in the configuration's ``sizes`` section. The preset's settings override
             the rest of the configuration. If None, no preset is applied.
+        refuse_unused: which settings are refused if they have no effect. The others are reset with a warning,
+            as are those of ``source`` that lose their effect only through ``overrides`` or ``size``.
 
     If RLlib trains, the configuration's ``rllib`` section is applied after the preset and before the
     overrides.
@@ -138,6 +156,7 @@ def build_config(
         ConfigurationError: the file cannot be read or is malformed, or settings are wrong. The message lists
             every wrong setting with its file and line.
     """
+    overrides = overrides or {}
     data, origin = _read(source, size, overrides)
     if isinstance(data, Config) and overrides:
         data = as_dict(data)
@@ -145,7 +164,29 @@ def build_config(
         data = apply_overrides(data, overrides)
         places = {path: place for path, place in origin.places.items() if not _is_overridden(path, overrides)}
         origin = Origin(origin.name, {**places, **dict.fromkeys(overrides, COMMAND_LINE)})
-    return validated(data, origin)
+
+    def is_inherited(path: str) -> bool:
+        names = next((pair for pair in TWO_NAMES if path in pair), (path,))
+        if any(is_within(a, b) or is_within(b, a) for a in names for b in overrides):
+            return refuse_unused == "none"
+        return refuse_unused != "all" or path not in _unused_in(source)
+
+    return validated(data, origin, is_inherited)
+
+
+def _unused_in(source: Source) -> list[str]:
+    """Return the settings that have no effect in a configuration itself, if it is valid without overrides."""
+    with suppress(ConfigurationError):
+        unused = [] if isinstance(source, Config) else settled(_read(source)[0])[1]
+        return [
+            path for path in unused if not (isinstance(source, LoadedConfig) and source.is_inherited(path))
+        ]
+    return []
+
+
+def is_within(path: str, section: str) -> bool:
+    """Return whether the setting at ``path`` is ``section`` or a part of it."""
+    return f"{path}.".startswith(f"{section}.")
 
 
 def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
@@ -213,15 +254,15 @@ def _apply_rllib_section(
         return data, origin
     if not isinstance(section, Mapping):
         raise invalid({"rllib": f"must be a mapping of sections, got {shown(section)}"}, origin)
-    if _raw_value(apply_overrides(data, overrides), "training", "trainer") != "rllib":
+    if _raw_value(apply_overrides(data, overrides), "training.trainer") != "rllib":
         return data, origin
-    if _raw_value(section, "model", "type") and overrides.keys() & {"model", "model.type"}:
+    if _raw_value(section, "model.type") and overrides.keys() & {"model", "model.type"}:
         warn_once(
             f"rllib: this section of {origin.name or 'the configuration'} has no effect, because you chose "
             "model.type yourself. Omit model.type to train with the section's settings"
         )
         return data, origin
-    tuned_for = _raw_value(section, "training", "algorithm")
+    tuned_for = _raw_value(section, "training.algorithm")
     if tuned_for and overrides.get("training.algorithm", tuned_for) != tuned_for:
         warn_once(
             f"rllib: this section of {origin.name or 'the configuration'} is tuned for {tuned_for}. With "
@@ -230,10 +271,11 @@ def _apply_rllib_section(
     return _overlaid(data, origin, "rllib", section)
 
 
-def _raw_value(data: Mapping[str, Any], section: str, name: str) -> Any:
-    """Return a setting of unvalidated ``data``, or None."""
-    values = data.get(section)
-    return values.get(name) if isinstance(values, Mapping) else None
+def _raw_value(data: Any, path: str) -> Any:
+    """Return the value at a dotted path in unvalidated ``data``, or None."""
+    for name in path.split("."):
+        data = data.get(name) if isinstance(data, Mapping) else None
+    return data
 
 
 def _overlaid(
@@ -263,9 +305,10 @@ def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
 def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of ``data`` with ``overrides`` applied. The overrides are keyed by dotted path.
 
-    An override replaces the whole old value, even if that value is a mapping. To change a single entry of a
-    mapping, use the entry's path, such as ``environment.resource_limits.cpu``. The other entries are then
-    kept. If ``data`` lacks that mapping, the other entries come from the default mapping.
+    A mapping of options, such as ``environment.factory_options``, is added to the old options, unless it is
+    empty or the code that takes them changes too. Any other override replaces the whole old value. To change
+    one entry of a mapping, use the entry's path, such as ``environment.resource_limits.cpu``. If ``data``
+    lacks that mapping, the other entries come from the default mapping.
 
     Some settings have two names, such as ``environment.mechanism`` and ``coordination.conflict_resolver``.
     Overriding one name discards any value that ``data`` holds under the other name.
@@ -274,27 +317,19 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result: dict[str, Any] = plain_settings(data)
-    _warn_of_dropped_options(_raw_value(result, "environment", "factory_options"), overrides)
+    replaced = {
+        path for path in _OPTIONS.values() if path in overrides and overrides[path] != _raw_value(data, path)
+    }
     for path, value in overrides.items():
-        _set_path(result, path, value)
+        old = _raw_value(result, path) if path in _OPTIONS and _OPTIONS[path] not in replaced else None
+        is_merged = isinstance(old, Mapping) and isinstance(value, Mapping) and value
+        _set_path(result, path, {**old, **value} if is_merged else value)
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
         if overrides.get(name) is not None and other not in overrides:
             section, _, key = other.partition(".")
             if isinstance(result.get(section), dict):
                 result[section].pop(key, None)
     return result
-
-
-def _warn_of_dropped_options(options: Any, overrides: Mapping[str, Any]) -> None:
-    """Warn if an override drops some of a simulator's ``options``, which then play with their defaults."""
-    path = "environment.factory_options"
-    if not isinstance(options, Mapping) or not isinstance(new := overrides.get(path), Mapping):
-        return
-    if new and (dropped := [str(name) for name in options if name not in new]):
-        warn_once(
-            f"--{path}: replaces all options, and so drops {', '.join(dropped)}. To keep them, use "
-            f"--{path}.NAME VALUE"
-        )
 
 
 def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
@@ -320,6 +355,7 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
 
     If ``environment.agreement`` is set, ``coordination.protocol`` is omitted. The reason is that any explicit
     protocol, even ``none``, would override ``environment.agreement`` when the dict is loaded again.
+    ``coordination.objective`` is omitted if a conflict resolver replaces it.
     """
     data = dumped(config, changed_only=changed_only)
     for name, default in config.environment.derived_defaults().items():
@@ -327,6 +363,8 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
             data.setdefault("environment", {}).setdefault(name, value)
     if config.environment.agreement is not None:
         data.get("coordination", {}).pop("protocol", None)
+    if config.agrees_by_resolver:
+        data.get("coordination", {}).pop("objective", None)
     if config.environment.factory is not None:  # if omitted, it would become ``auto``
         data.setdefault("training", {})["evaluation_interval"] = config.training.evaluation_interval
     return data

@@ -110,6 +110,9 @@ class _SectionDict(_ObservedDict):
     def refresh(self) -> None:
         self._root.refresh()
 
+    def is_inherited(self, path: str) -> bool:
+        return self._root.is_inherited(path)
+
     def __getitem__(self, name: str) -> Any:
         return _resolve(super().__getitem__(name))
 
@@ -158,13 +161,17 @@ class LoadedConfig(_ObservedDict):
     for ``config["environment"]["num_agents"]``.
     """
 
-    def __init__(self, content: Mapping[str, Any], explicit: Mapping[str, Any]) -> None:
+    def __init__(
+        self, content: Mapping[str, Any], explicit: Mapping[str, Any], edited: Iterable[str] = ()
+    ) -> None:
         """Wrap the sections in ``content``, so that changes to those sections are detected.
 
-        ``explicit`` holds the values that the user set, keyed by dotted path.
+        ``explicit`` holds the values that the user set, keyed by dotted path. ``edited`` lists the paths
+        that were assigned after loading.
         """
         super().__init__({name: _wrap(self, section) for name, section in content.items()})
         self._explicit = dict(explicit)
+        self._edited = set(edited)
         self._snapshot = _flatten(self)
         self._size: _LazySize | None = None
 
@@ -200,11 +207,16 @@ class LoadedConfig(_ObservedDict):
                 removed.add(alias)
         kept = {path: value for path, value in self._explicit.items() if path not in removed}
         self._explicit = kept | changed
+        self._edited |= changed.keys()
         self._snapshot = now
         with suppress(ConfigurationError):
             config, ignored = self._derive()
             for path in self._write_back(config, ignored):
                 warn_once(f"{path}: {ignored[path]}")
+
+    def is_inherited(self, path: str) -> bool:
+        """Return whether the setting at a dotted path was not assigned after loading."""
+        return ".".join(path.split(".")[:2]) not in self._edited
 
     def __missing__(self, name: str) -> Any:
         if name == AGENTS:
@@ -212,7 +224,7 @@ class LoadedConfig(_ObservedDict):
         raise KeyError(name)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return LoadedConfig, (dict(self), self._explicit)
+        return LoadedConfig, (dict(self), self._explicit, self._edited)
 
     def _derive(self) -> tuple[Config, dict[str, str]]:
         """Compute the effective configuration from the values that the user set.
@@ -236,7 +248,7 @@ class LoadedConfig(_ObservedDict):
         """Write the values of ``config`` into the sections of this dict.
 
         ``ignored`` lists the settings that the user has set but that have no effect. This dict normally keeps
-        the user's values for them, and a warning is logged when the configuration is used. However, the
+        the user's values for them, and `validated` reports them when the configuration is used. However, the
         chosen ``model.type`` may require a particular non-default value for such a setting. The required
         value then overwrites the user's value.
 

@@ -11,7 +11,7 @@ import logging
 import os
 import re
 from collections import OrderedDict
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Any, TypeVar
@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 import numpy as np
 from pydantic import ValidationError
 
-from camac_dra.migrations.settings import migrate
+from camac_dra.migrations.settings import WITHOUT_EFFECT, migrate
 from camac_dra.utils.config.config_file import Origin
 from camac_dra.utils.config.requirements import check_requirements, estimate_episode
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -46,32 +46,53 @@ ARGUMENTS = (
     "environment.test_options",
     "model.options",
 )
+_NEVER_REFUSED = {  # if they have no effect
+    *WITHOUT_EFFECT,
+    "environment.agreement",  # saved configurations hold it as a copy of the protocol's objective
+    # The specification sets these beside any model.type.
+    *("environment.observation_type", "model.target_update_freq", "training.replay_buffer_size"),
+    *("training.batch_size", "training.epsilon_start", "training.epsilon_end", "training.epsilon_decay"),
+}
 
 
-def validated(data: Any, origin: Origin | None = None) -> Config:
+def validated(
+    data: Any, origin: Origin | None = None, is_inherited: Callable[[str], bool] | None = None
+) -> Config:
     """Validate plain data and return the typed configuration, with defaults filled in.
 
     Tuples and NumPy values are converted to lists and Python numbers, except in the `ARGUMENTS` of users'
-    code. Settings from earlier versions are migrated. A setting that has no effect is reset to its default,
-    with a one-time warning.
+    code. Settings from earlier versions are migrated. A setting that has no effect is refused, unless it
+    ``is_inherited`` from a configuration that it was meant for. Then it is reset, with a warning.
 
     Raises:
-        ConfigurationError: lists every unknown, mistyped, out-of-range or contradictory setting, or reports
-            that an episode would exceed the memory or time limit.
+        ConfigurationError: lists every unknown, mistyped, out-of-range, contradictory or unused setting, or
+            reports that an episode would exceed the memory or time limit.
     """
     if isinstance(data, Config):
         return data
     config, ignored = settled(data, origin)
+    report_unused(ignored, origin, is_inherited or getattr(data, "is_inherited", None))  # see `LoadedConfig`
+    return config
+
+
+def report_unused(
+    ignored: Mapping[str, str], origin: Origin | None, is_inherited: Callable[[str], bool] | None
+) -> None:
+    """Raise `ConfigurationError` for the settings that `settled` ignored, or warn of inherited ones."""
+    chosen = (
+        path for path in ignored if not (path in _NEVER_REFUSED or (is_inherited and is_inherited(path)))
+    )
+    if refused := {path: f"{ignored[path]}. Remove the setting" for path in chosen}:
+        raise invalid(refused, origin)
     for path, reason in ignored.items():
         warn_once(f"{path}: {reason}{(origin or Origin()).place_of(path)}")
-    return config
 
 
 def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
     """Validate plain data, and return the typed configuration and a dict of the ignored settings.
 
     The dict maps the dotted path of each ignored setting to the reason why that setting has no effect. Unlike
-    `validated`, this function does not log the reasons.
+    `validated`, this function neither refuses nor logs them.
 
     Raises:
         ConfigurationError: a setting is invalid, or an episode would exceed the memory or time limit.

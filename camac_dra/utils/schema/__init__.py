@@ -62,7 +62,8 @@ class CoordinationConfig(Section):
     objective: Literal["proportional", "weighted", "max_weight"] = setting(
         "proportional",
         "Choose how requests are reduced to fit a capacity: all by the same factor (proportional), lowest "
-        "weight first (weighted), or lowest product of weight and queue length first (max_weight).",
+        "weight first (weighted), or lowest product of weight and queue length first (max_weight). A "
+        "conflict_resolver decides in its place.",
         If.PROTOCOL,
     )
     conflict_resolver: Mechanism | None = setting(None, "This is an alias of environment.mechanism.")
@@ -116,6 +117,11 @@ class Config(Section):
         if self.coordination.protocol == "none":
             return self.environment.agreement
         return None if self.environment.action_type == "bids" else self.coordination.objective
+
+    @property
+    def agrees_by_resolver(self) -> bool:
+        """Whether the agents agree on their requests, and a conflict resolver replaces the objective."""
+        return self.agreement is not None and self.environment.has_own_resolver
 
     @property
     def learns(self) -> str:
@@ -184,31 +190,46 @@ class Config(Section):
         ignored |= {} if built_in else self._settle_neighbours()
         if built_in and self.coordination.protocol != "none":
             self._factor_dqn_by_resource()
-        ignored |= self._settle_optimizer()
+        ignored |= self._settle_optimizer() | self._settle_edges()
         for condition in If:
             for path, reason in ({} if self._is_open(condition) else self._unused(condition)).items():
                 ignored[path] = reason
                 self._set(path, self.default_at(path))
         if built_in:
             self._apply_protocol_defaults()
-            ignored |= self._unused_mechanism()
+            ignored |= self._settle_objective()
         return {path: reason for path, reason in ignored.items() if path not in derived}
 
-    def _unused_mechanism(self) -> dict[str, str]:
-        """Return the reason, by path, if a protocol leaves the mechanism unused. It is not reset."""
-        reason = self.environment.describe_unused_mechanism()
-        if reason is None or self.agreement is None:
+    def _reset(self, path: str, governor: str) -> dict[str, str]:
+        """Reset a setting that has no effect given ``governor``, and return the reason if it was set."""
+        ignored = {} if self._is_default(path) else {path: self.without_effect(path, governor)}
+        self._set(path, self.default_at(path))
+        return ignored
+
+    def _settle_objective(self) -> dict[str, str]:
+        """Reset the objective if a conflict resolver decides in its place."""
+        if not (self.agrees_by_resolver or self.coordination.conflict_resolver == "proportional"):
             return {}
-        is_alias = self.coordination.conflict_resolver is not None
-        return {"coordination.conflict_resolver" if is_alias else "environment.mechanism": reason}
+        ignored = self._reset("coordination.objective", "environment.mechanism")
+        if self.environment.agreement not in (None, "proportional"):
+            ignored |= self._reset("environment.agreement", "environment.mechanism")
+            self._set("environment.agreement", "proportional")
+        return ignored
+
+    def _settle_edges(self) -> dict[str, str]:
+        """Reset edges that a fully connected topology already has."""
+        edges = self.environment.topology_options.edges
+        if self.environment.topology != "fully_connected" or {edge.weight for edge in edges} != {1.0}:
+            return {}
+        path = "environment.topology_options.edges"
+        self._set(path, [])
+        return {path: "this list has no effect with environment.topology 'fully_connected'"}
 
     def _settle_optimizer(self) -> dict[str, str]:
         """Reset an optimiser that only this project's trainer has if RLlib trains, and return the reason."""
         if self.training.trainer == "own" or self.training.optimizer in ("adam", "muon"):
             return {}
-        ignored = {"training.optimizer": self.without_effect("training.optimizer", "training.trainer")}
-        self._set("training.optimizer", "adam")
-        return ignored
+        return self._reset("training.optimizer", "training.trainer")
 
     def _settle_neighbours(self) -> dict[str, str]:
         """Reset a third-party environment's topology unless the network reads it, and return the reasons.
@@ -252,10 +273,6 @@ class Config(Section):
         """
         custom = "." in self.model.type and self.training.trainer == "own"
         return custom and condition in (If.DQN, If.REPLAYS, If.MLP_POLICY)
-
-    def unused_by_ppo(self) -> dict[str, str]:
-        """Return the reason, by path, for each further unused setting if ``model.type`` names a network."""
-        return {path: why for when in If if self._is_open(when) for path, why in self._unused(when).items()}
 
     def unused_by_algorithm(self) -> dict[str, str]:
         """Return the reason, by path, for each changed setting that the learning algorithm does not read.

@@ -74,7 +74,6 @@ class BiddingSpec:
         has_layers: it reads ``model.hidden_sizes`` and ``model.activation``.
         layers_read_queue: its first layer reads the whole observation, which grows with the deadline.
         has_body: it reads ``model.body``.
-        reads_rewards: it learns from rewards, and not only from observations.
         pretrained: its network starts from shipped weights, so that untrained agents are a real rival.
         ranked_by_ledger: validation uses the ledger's score, which does not depend on the price's offset.
         max_validation_ratio: the most validation episodes per held-out episode.
@@ -90,7 +89,6 @@ class BiddingSpec:
     has_layers: bool = True
     layers_read_queue: bool = True
     has_body: bool = False
-    reads_rewards: bool = False
     pretrained: bool = False
     ranked_by_ledger: bool = False
     max_validation_ratio: float = math.inf
@@ -122,7 +120,6 @@ BIDDING_SPECS = {  # by ``model.bidding``
         "camac_dra.models.networks.bidding.BiddingNetwork",
         "partial",
         has_body=True,
-        reads_rewards=True,
     ),
 }
 

@@ -38,8 +38,9 @@ On the command line, use the dotted name: `--environment.num_agents 20`. Write l
 `--model.hidden_sizes "[64, 64]"`. Strings are taken literally, except `null` for a setting that can be null:
 to name a run `null`, pass `--training.name '"null"'`.
 
-- **It applies only if**: when the condition does not hold, the setting is reset to its default, with a
-  warning. *The learner* is dqn or sac when you train with RLlib's DQN or SAC, and `model.type` otherwise.
+- **It applies only if**: when the condition does not hold, the setting is
+  [refused](python.md#overrides-and-assignments).
+  *The learner* is dqn or sac when you train with RLlib's DQN or SAC, and `model.type` otherwise.
   *The network* is `model.body` if set, and `model.type` otherwise. With `training.trainer: own`, conditions
   on `training.algorithm` always hold.
 - **On resume**: only settings marked *can change* may be overridden when you resume a run.

@@ -28,8 +28,8 @@ class If(Enum):
     ``graphml``. A setting may be declared with several conditions, and then all of them must hold.
 
     Conditions are checked in the order in which this enum defines them. When a condition fails, the settings
-    declared with it are reset to their defaults, with a warning that names the condition. Later conditions
-    are checked against the values after that reset.
+    declared with it are reset to their defaults, and reported as ignored. Later conditions are checked
+    against the values after that reset.
 
     A condition lists its values, or has one function that selects them from the algorithms' rows.
     """
@@ -42,6 +42,10 @@ class If(Enum):
     WEIGHTED = "environment.reward_function", "is", "weighted"
     SAMPLED_WEIGHTS = "environment.objective_weights", "is", "sampled"
     GRAPHML = "environment.topology", "is", "graphml"
+    RANDOM_GRAPH = "environment.topology", "is", "random"
+    TREE = "environment.topology", "is", "tree"
+    GEOMETRIC = "environment.topology", "is", "geometric"
+    SEEDED_GRAPH = "environment.topology", "is", "random", "geometric"
     SYNTHETIC = "environment.dynamics.kind", "is", "synthetic"
     TRACE = "environment.dynamics.family", "is", "replay"
     SESSIONS = "environment.dynamics.family", "is", "sessions"
@@ -67,7 +71,6 @@ class If(Enum):
     FRAGMENTS = "model.type", "is not", lambda: algorithms_without("fragments")
     MARKET = "model.type", "is", "market"
     LAYERS = "model.bidding", "is not", lambda: biddings_without("has_layers")
-    READS_REWARDS = "model.bidding", "is not", lambda: biddings_without("reads_rewards")
     NOT_EVOLUTION = "model.type", "is not", "evolution"
     EVOLUTION = "model.type", "is", "evolution"
     DQN = "learns", "is", lambda: algorithms_with("q_learning")

@@ -134,7 +134,7 @@ class EnvironmentConfig(ForeignProblem):
     topology: TopologyKind = setting(
         "fully_connected",
         "Choose the shape of the communication graph. With edges, it has only those listed in "
-        "topology_options.edges.",
+        "topology_options.edges. If omitted, it is the topology whose options you set.",
     )
     topology_options: TopologyOptions = setting(
         TopologyOptions, "This section holds the parameters of the topology generator."
@@ -288,6 +288,8 @@ class EnvironmentConfig(ForeignProblem):
             defaults["num_agents"] = len(self.agent_names)
         if self.patience is not None:
             defaults["backlog_limit"] = None
+        if (topology := self.topology_options.implied_topology) is not None:
+            defaults["topology"] = topology
         return defaults
 
     def with_defaults_of(self, scenario: type) -> EnvironmentConfig:
@@ -498,15 +500,10 @@ class EnvironmentConfig(ForeignProblem):
         """Whether a request of any size is a bid for the agent's maximum request."""
         return self.mechanism == "highest_bid" or self.has_custom_auction
 
-    def describe_unused_mechanism(self) -> str | None:
-        """Return the warning for a ``mechanism`` that has no conflict to resolve after an agreement."""
-        if self.has_auctions or self.mechanism in ("proportional", "whole"):  # the default, or no division
-            return None
-        name = getattr(self.mechanism, "__qualname__", None) or shown(self.mechanism)
-        return (
-            f"{name} does not decide who gives way, because the protocol has already made the requests fit. "
-            "Set coordination.objective instead, or use no protocol"
-        )
+    @property
+    def has_own_resolver(self) -> bool:
+        """Whether ``mechanism`` divides amounts by a non-default rule, which replaces an objective."""
+        return not (self.mechanism == "proportional" or self.has_auctions or self.action_type == "bids")
 
     def auction_faults(self, reason: str) -> Iterator[tuple[str, str]]:
         """Yield (path, message) if conflicts are not auctions without contention; see `must_have`."""

@@ -23,6 +23,13 @@ from camac_dra.utils.schema.conditions import If
 TopologyKind = Literal[
     "fully_connected", "ring", "grid", "random", "star", "tree", "geometric", "graphml", "edges"
 ]
+_IMPLIED = {  # by option; edges come last, since they can extend any topology
+    "file": "graphml",
+    "edge_probability": "random",
+    "branching": "tree",
+    "radius": "geometric",
+    "edges": "edges",
+}
 
 
 class EdgeConfig(Section):
@@ -42,15 +49,27 @@ class TopologyOptions(Section):
     edge_probability: Probability = setting(
         0.3,
         "The random topology includes each edge with this probability, and adds a ring through all agents.",
+        If.RANDOM_GRAPH,
     )
-    branching: Count = setting(2, "The tree topology gives each agent this many children.")
+    branching: Count = setting(2, "The tree topology gives each agent this many children.", If.TREE)
     radius: Positive = setting(
-        0.35, "The geometric topology connects agents within this distance of each other in the unit square."
+        0.35,
+        "The geometric topology connects agents within this distance of each other in the unit square.",
+        If.GEOMETRIC,
     )
-    seed: Seed = setting(0, "The random and geometric topologies are generated from this seed.")
+    seed: Seed = setting(
+        0, "The random and geometric topologies are generated from this seed.", If.SEEDED_GRAPH
+    )
     file: File | None = setting(
         None, "Give the path of the GraphML file. Its edges may have a 'weight' attribute.", If.GRAPHML
     )
     edges: list[EdgeConfig] = setting(
-        list, "List edges to add to the graph, or existing edges with a new weight."
+        list, "List the graph's edges. With a topology, they are added to it, or give its edges a new weight."
     )
+
+    @property
+    def implied_topology(self) -> str | None:
+        """The topology that the changed options describe, or None."""
+        return next(
+            (kind for name, kind in _IMPLIED.items() if getattr(self, name) != self.default_at(name)), None
+        )
