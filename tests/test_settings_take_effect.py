@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import copy
 
-import numpy as np
 import pytest
 
 from camac_dra.environment import Environment, VectorEnvironment
 from camac_dra.environment.foreign.neighbours import neighbour_table
 from camac_dra.models import DQNAgent
 from camac_dra.training import Trainer
-from camac_dra.training.custom.overrides import check_unused_changes, find_environment_change
+from camac_dra.training.custom.overrides import check_unused_changes
 from camac_dra.utils.config.code_settings import stored_config
 from camac_dra.utils.config.config_loader import SHIPPED, ConfigLoader, apply_overrides, as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError, ModelError, TopologyError
@@ -104,14 +103,10 @@ def test_options_of_a_scenario_are_added_to_those_of_its_file():
     assert config.environment.dynamics.options == {"load": 0.5, "battery": 30.0}
 
 
-def test_assigned_dynamics_are_observed_and_trained_on():
-    problem = build_config("iot", {"environment.dynamics.options.battery": 5.0}).environment
-    env, expected = Environment(build_config("iot").environment), VectorEnvironment(problem)
-    env.core.dynamics = VectorEnvironment(problem).dynamics
-    np.testing.assert_array_equal(env.core.reset(0), expected.reset(0))
-    assert find_environment_change(env) == "core.dynamics"
-    with pytest.raises(ConfigurationError, match="changes the observations' shape"):
-        env.core.dynamics = VectorEnvironment(build_config("iot", size="full").environment).dynamics
+def test_dynamics_that_the_observer_would_not_see_are_refused():
+    env = Environment({})
+    with pytest.raises(ConfigurationError, match=r"dynamics cannot be changed\. .*dynamics\.kind"):
+        env.core.dynamics = VectorEnvironment({}).dynamics
 
 
 def test_trainer_refuses_neighbours_that_no_agent_would_observe():

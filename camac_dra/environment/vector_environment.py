@@ -75,6 +75,7 @@ class VectorEnvironment:
     """
 
     constraints: Fixed[Constraints] = Fixed("Create a new environment with environment.constraints")
+    dynamics: Fixed[Dynamics] = Fixed("Create a new environment with environment.dynamics.kind")
     # Set when an episode begins
     state: EnvironmentState
     observations: np.ndarray
@@ -140,11 +141,9 @@ class VectorEnvironment:
         self._topology = CurrentTopology(
             Topology.generate(self.config.topology, self.agent_ids, self.config.topology_options)
         )
-        self._dynamics = self._configured_dynamics = dynamics(
-            self.config, self.constraints, num_envs // alike
-        )
+        self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
         self._preferences = Preferences(self.config, num_envs)
-        self._observer = self._build_observer(self._dynamics)
+        self._observer = self._build_observer()
         self._reader = RequestReader(self.config, self.constraints, num_envs)
         self._contention_model = ContentionModel(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
@@ -156,7 +155,7 @@ class VectorEnvironment:
         self._over = True
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
-    def _build_observer(self, dynamics: Dynamics) -> Observer:
+    def _build_observer(self) -> Observer:
         """Create the `Observer` that builds the agents' observations.
 
         Observations include the share of the episode that has elapsed. If the environment runs one endless
@@ -167,22 +166,9 @@ class VectorEnvironment:
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
         num_preferences = self._preferences.num_features
         topology = cast(Topology, self._topology)
-        return make_observer(config, self.constraints, topology, dynamics, self.num_envs, num_preferences)
-
-    @property
-    def dynamics(self) -> Dynamics:
-        """The scenario. Assigning one ends the running episodes, and must keep the observations' shape."""
-        return self._dynamics
-
-    @dynamics.setter
-    def dynamics(self, dynamics: Dynamics) -> None:
-        observer = self._build_observer(dynamics)
-        if observer.shape != self._observer.shape:
-            raise ConfigurationError(
-                f"dynamics: changes the observations' shape from {self._observer.shape} to "
-                f"{observer.shape}. Create a new environment with environment.dynamics.kind"
-            )
-        self._dynamics, self._observer, self._over = dynamics, observer, True
+        return make_observer(
+            config, self.constraints, topology, self.dynamics, self.num_envs, num_preferences
+        )
 
     @property
     def topology(self) -> Topology:

@@ -86,8 +86,7 @@ def find_core_change(core: VectorEnvironment) -> str | None:
     )
     unchanged = {
         "core": _is_plain(core, VectorEnvironment),
-        "core.dynamics": core.dynamics is core._configured_dynamics
-        and _is_plain(core.dynamics, dynamics_class(config)),
+        "core.dynamics": _is_plain(core.dynamics, dynamics_class(config)),
         "core.rewarder": _is_plain(core.rewarder, Rewarder)
         and core.rewarder.credit == (config.credit or "individual"),
         "core.constraints": all(

@@ -223,7 +223,7 @@ class Config(Section):
             return {}
         path = "environment.topology_options.edges"
         self._set(path, [])
-        return {path: "this list has no effect with environment.topology 'fully_connected'"}
+        return {path: "this list has no effect with environment.topology 'fully_connected', unlike 'edges'"}
 
     def _settle_optimizer(self) -> dict[str, str]:
         """Reset an optimiser that only this project's trainer has if RLlib trains, and return the reason."""
