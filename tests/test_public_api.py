@@ -226,15 +226,14 @@ def test_pool_rejects_a_request_above_the_available_amount() -> None:
     assert not pool.allocate("gpus", 8)
 
 
-def test_basic_settings_load_unchanged_and_warn_only_of_the_idle_resolver(
+def test_basic_settings_load_unchanged_and_without_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = load_through_file(base_config(), tmp_path)
     for section, settings in base_config().items():
         assert settings.items() <= config[section].items()
     assert config["num_agents"] == 10
-    (warning,) = caplog.messages
-    assert warning.startswith("coordination.conflict_resolver: 'weighted_random' does not decide")
+    assert not caplog.messages
 
 
 def test_specification_yaml_loads_with_the_expected_values(

@@ -72,7 +72,7 @@ def outputs_of(policy: JointPolicy, observations: np.ndarray) -> np.ndarray:
             assert policy.team is not None
             actor = policy.actors[policy.team.assignment[agent]]
             if actor.memory_size:
-                memory = policy.remembered(len(rows)).clone()
+                memory = policy.hidden_state(len(rows)).clone()
                 found[agent] = actor.step(rows[:, agent], memory[:, agent])[0]
             else:
                 found[agent] = actor(rows[:, agent])
