@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from tests.cluster.nodes import METRICS, nodes, why_unavailable
+from tests.cluster.nodes import nodes, why_unavailable
 from tests.fork_server import LIBRARIES, fork_server
 
 
@@ -50,6 +50,7 @@ def machines(library_server):
 def cluster(library_server):
     """Return three Ray nodes with 1, 1 and 2 cores, the last with a fake GPU. Tests must leave them up."""
     with available_nodes(library_server) as created:
-        created.start_ray({1: "--num-cpus=1 --metrics-export-port=8080"}, **{METRICS: "1"})
-        created.start_ray({2: "--num-cpus=1 --metrics-export-port=8080", 3: "--num-cpus=2 --num-gpus=1"})
+        created.start_ray(
+            {1: "--num-cpus=1 --metrics-export-port=8080", 2: "--num-cpus=1", 3: "--num-cpus=2 --num-gpus=1"}
+        )
         yield created

@@ -23,6 +23,7 @@ OPTIONS = (
     "--training.evaluation_time_limit 0 --training.name same"
 )
 VARIABLES = BESIDE_OTHER_TESTS | WITHOUT_MONITORING | {"RAY_START_HOOK": "light_ray.fork_workers"}
+del VARIABLES["RAY_enable_metrics_collection"]  # left to env.sh
 PROFILE = "".join(f"export {name}={value}\n" for name, value in VARIABLES.items()) + ". ~/.bashrc\n"
 # The default ports of another user's Ray, held by a child process until the node ends
 HOLD_PORTS = (
@@ -84,6 +85,12 @@ def test_head_gets_its_ssh_key_and_no_node_gets_one_from_the_project(launched):
     for node in (2, 3):
         assert (launched.home(node) / PROJECT / "cluster").exists()
         assert not (launched.home(node) / PROJECT / "id_ed25519").exists()
+
+
+def test_launched_nodes_have_no_metrics_port(launched):
+    for node in (2, 3):
+        (port,) = (launched.home(node).parent / "tmp").glob("ray/session_2*/metrics_export_port*")
+        assert port.read_text().strip() == "-1"
 
 
 def test_ray_submit_and_job_submit_give_the_same_rewards_as_a_local_run(launched, local_rewards):

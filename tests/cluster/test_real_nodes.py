@@ -218,11 +218,6 @@ def test_unsatisfiable_job_is_rejected_without_creating_files(cluster, options, 
     assert not (cluster.home() / PROJECT / "refused").exists()
 
 
-def test_metrics_port_is_open_only_on_a_node_that_asks_for_it(cluster):
-    eventually(lambda: cluster.run(1, SCRAPE)[0] == 0)
-    assert "Connection refused" in cluster.run(1, SCRAPE.replace("10.77.0.1", "10.77.0.2"))[1]
-
-
 def test_file_outside_the_upload_that_differs_on_one_node_ends_the_run(cluster):
     for node, fee in enumerate("113", 1):
         (cluster.home(node) / "fee.txt").write_text(fee)
