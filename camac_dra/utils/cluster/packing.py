@@ -23,11 +23,11 @@ from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.job_paths import job_environment
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.layout import Layout
-from camac_dra.utils.upload.manifest import FILE, PACKAGE, Manifest, Original, source_digest
+from camac_dra.utils.upload.manifest import FILE, PACKAGE, Manifest, Original
 from camac_dra.utils.upload.named_paths import data_target, find_paths, is_input, locate_paths
 from camac_dra.utils.upload.selection import Selection, is_private, select_files, size_text
 from camac_dra.utils.upload.texts import possible_paths
-from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code, top_level_module
+from camac_dra.utils.upload.user_code import OWN_PACKAGE, find_user_code, source_digest, top_level_module
 
 _SECTIONS = {"environment", "model", "coordination"}  # whose paths a worker may read
 # Ray reuses a directory with equal contents, in which an earlier run has left its outputs.

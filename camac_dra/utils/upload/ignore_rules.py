@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.upload.manifest import is_readable
 
 
 class IgnoreRules:
@@ -90,5 +91,4 @@ def _git(folder: Path, *arguments: str, stdin: str = "", check: bool = True) -> 
 
 
 def _read_lines(file: Path) -> list[bytes]:
-    is_readable = os.path.isfile(file) and os.access(file, os.R_OK)
-    return file.read_bytes().removeprefix(b"\xef\xbb\xbf").splitlines() if is_readable else []
+    return file.read_bytes().removeprefix(b"\xef\xbb\xbf").splitlines() if is_readable(file) else []

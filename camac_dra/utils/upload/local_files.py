@@ -14,16 +14,9 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.utils.errors import ConfigurationError, format_some_names
-from camac_dra.utils.upload.manifest import (
-    FILE,
-    MAX_COMPARED_BYTES,
-    MAX_COMPARED_FILES,
-    PACKAGE,
-    Manifest,
-    digests_of,
-    source_digest,
-)
+from camac_dra.utils.upload.manifest import FILE, LIMITS, PACKAGE, Manifest, digests_of
 from camac_dra.utils.upload.texts import map_paths
+from camac_dra.utils.upload.user_code import source_digest
 
 _COPY_AGAIN = (
     "Copy it to every node and name it by its absolute path, or move it where it is uploaded. If it is an "
@@ -52,7 +45,7 @@ class Difference:
 
 
 class Upload:
-    """The upload that this process has received."""
+    """This process's upload. It extends the import path and, on a shared disk, enters the original folder."""
 
     def __init__(self, package: Path, working_directory: Path) -> None:
         self._package = package
@@ -62,15 +55,11 @@ class Upload:
         self.is_in_place = bool(folders) and all(folder.is_shared(created_ns) for folder in folders)
         self.difference = cache(self._compare)
         self._source_digest = cache(source_digest)
-
-    def enter(self) -> None:
-        """Import from the user's folders in the driver's order. On a shared disk, work in the originals."""
-        manifest = self.manifest
         if self.is_in_place:
-            os.chdir(manifest.folders[0].path)
-            sys.path[:0] = [*manifest.import_roots, os.getcwd()]
+            os.chdir(folders[0].path)
+            sys.path[:0] = [*self.manifest.import_roots, os.getcwd()]
         else:
-            sys.path[:0] = map(self._absolute, manifest.import_roots.values())
+            sys.path[:0] = map(self._absolute, self.manifest.import_roots.values())
 
     def local_path(self, text: str) -> str:
         """Return this process's path for the driver's path ``text``."""
@@ -120,8 +109,7 @@ def _compare_digests(
     path: Path, digests: dict[str, str] | None, expected: dict[str, str] | None
 ) -> Difference | None:
     if expected is None or digests is None:
-        limits = f"{MAX_COMPARED_FILES:,} files or {MAX_COMPARED_BYTES // 2**30} GiB"
-        return Difference(f"{path} exceeds {limits}, and was not compared", Severity.WARNING)
+        return Difference(f"{path} exceeds {LIMITS}, and was not compared", Severity.WARNING)
     if changed := [name for name in digests if expected.get(name, digests[name]) != digests[name]]:
         text = f"{path / changed[0]} differs from the driver's file. {_COPY_AGAIN}"
         return Difference(text, Severity.ERROR)
@@ -145,9 +133,7 @@ def received_upload() -> Upload | None:
     if spec is None or not spec.submodule_search_locations:
         return None
     # Ray's shell has entered the working directory; the user's code may have left it since.
-    upload = Upload(Path(spec.submodule_search_locations[0]), Path(os.environ.get("PWD") or Path.cwd()))
-    upload.enter()
-    return upload
+    return Upload(Path(spec.submodule_search_locations[0]), Path(os.environ.get("PWD") or Path.cwd()))
 
 
 def differences() -> list[Difference]:

@@ -7,13 +7,13 @@ import os
 import time
 from contextlib import suppress
 from dataclasses import dataclass
-from importlib.util import find_spec
 from pathlib import Path
 
 PACKAGE = "_camac_dra_data"  # holds the manifest and data files; it is on each worker's import path
 FILE = "manifest.pickle"
 MAX_COMPARED_FILES = 10_000  # of a folder
 MAX_COMPARED_BYTES = 2**30
+LIMITS = f"{MAX_COMPARED_FILES:,} files or {MAX_COMPARED_BYTES // 2**30} GiB"
 STARTED_NS = time.time_ns()  # of this process, or nearly: the package imports this module first
 
 
@@ -109,7 +109,7 @@ def digests_of(path: Path) -> dict[str, str] | None:
     Hidden files and Python's caches are skipped. A folder beyond the limits above gives None.
     """
     if not path.is_dir():
-        return {".": file_digest(path)} if _is_readable(path) else {}
+        return {".": file_digest(path)} if is_readable(path) else {}
     files: list[Path] = []
     entries = 0
     for folder, subfolders, names in os.walk(path, followlinks=True):
@@ -117,24 +117,12 @@ def digests_of(path: Path) -> dict[str, str] | None:
         entries += len(subfolders) + len(names)
         if entries > MAX_COMPARED_FILES:
             return None
-        files += filter(_is_readable, (Path(folder, name) for name in names if name[0] != "."))
+        files += filter(is_readable, (Path(folder, name) for name in names if name[0] != "."))
     if sum(file.stat().st_size for file in files) > MAX_COMPARED_BYTES:
         return None
     return {file.relative_to(path).as_posix(): file_digest(file) for file in files}
 
 
-def source_digest(module: str) -> str | None:
-    """Return a digest of the Python files of a top-level module or package, or None if it is missing."""
-    try:
-        spec = find_spec(module)
-    except ValueError:  # a loaded module without a spec
-        return None
-    if spec is None or spec.origin is None:
-        return None
-    pattern = "**/*.py" if spec.submodule_search_locations else f"{module}.py"
-    files = Path(spec.origin).parent.glob(pattern)
-    return hashlib.sha256("".join(sorted(map(file_digest, files))).encode()).hexdigest()
-
-
-def _is_readable(path: Path) -> bool:
+def is_readable(path: Path) -> bool:
+    """Return whether ``path`` is a regular file that this process may read."""
     return os.path.isfile(path) and os.access(path, os.R_OK)

@@ -53,10 +53,11 @@ def data_target(file: Path) -> PurePosixPath:
 def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -> dict[str, NamedPath]:
     """Return the manifest's entries for the result of `find_paths`."""
     uploaded = {os.path.realpath(path): path for path in [*selection.files, *selection.folders]}
-    incomplete = {
+    incomplete = {  # a subfolder that is named like a credential may be data, as ``door_key`` is
         folder
         for path, omission in selection.omitted.items()
-        if omission is not Omission.UNNEEDED and not (omission is Omission.PRIVATE and _is_aside(path))
+        if omission is not Omission.UNNEEDED
+        and (omission is not Omission.PRIVATE or (path.is_dir() and not path.name.startswith(".")))
         for folder in (path, *path.parents)
     } - layout.targets.keys()
     entries = {}
@@ -73,11 +74,6 @@ def locate_paths(paths: dict[str, Path], layout: Layout, selection: Selection) -
         elif os.sep not in text and not any(path.glob("*.py")):  # the word may have another meaning: keep it
             entries[text] = _compared(text, path, text, text)
     return entries
-
-
-def _is_aside(private: Path) -> bool:
-    """Return whether its folder is complete without it. A subfolder such as ``door_key`` may be data."""
-    return private.name.startswith(".") or private.is_file()
 
 
 def _outside(text: str, path: Path) -> NamedPath:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from camac_dra.utils.errors import ConfigurationError, format_some_names
 from camac_dra.utils.upload.ignore_rules import IgnoreRules
+from camac_dra.utils.upload.manifest import is_readable
 from camac_dra.utils.upload.user_code import OWN_PACKAGE
 
 MAX_BYTES = 90 * 2**20  # they pass through the memory of Ray's head
@@ -140,7 +141,7 @@ def is_private(path: Path) -> bool:
     """Return whether ``path`` is hidden, is named like a credential, or is a file with a private key."""
     if path.name.startswith(".") or _has_credential_name(path) or _has_credential_name(path.resolve()):
         return True
-    if not (os.path.isfile(path) and os.access(path, os.R_OK)):
+    if not is_readable(path):
         return False
     with path.open("rb") as file:
         return PRIVATE_KEY.search(file.read(KEY_SEARCH_BYTES)) is not None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import sys
@@ -12,6 +13,8 @@ from dataclasses import dataclass
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec
 from pathlib import Path
+
+from camac_dra.utils.upload.manifest import file_digest
 
 OWN_PACKAGE = Path(__file__).resolve().parents[2]
 _SCRIPT = "__main__"
@@ -103,6 +106,14 @@ def code_of(module: str) -> Iterator[tuple[Path, Path]]:
             path = root / Path(location).name
             if spec.has_location or any(path.rglob("*.py")):  # any folder passes for a namespace package
                 yield root, path
+
+
+def source_digest(module: str) -> str | None:
+    """Return a digest of the Python files of a top-level module or package, or None if it is missing."""
+    if (spec := _find_spec(module)) is None or spec.origin is None:
+        return None
+    files = Path(spec.origin).parent.glob("**/*.py" if spec.submodule_search_locations else f"{module}.py")
+    return hashlib.sha256("".join(sorted(map(file_digest, files))).encode()).hexdigest()
 
 
 def _find_spec(module: str) -> ModuleSpec | None:
