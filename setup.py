@@ -64,6 +64,7 @@ setup(
     package_data={
         "camac_dra": [
             "py.typed",
+            "**/*.pyi",  # lazy_loader reads them
             "**/*.csv",
             "**/*.csv.gz",
             "**/*.json",
@@ -94,6 +95,7 @@ setup(
         "charset-normalizer>=3.4",
         "packaging>=24.2",
         "filelock>=3.30",  # the first with lock_descriptor
+        "lazy-loader>=0.4",
         "networkx>=3.5",
         "h5py>=3.14",
         "pydantic>=2.12,<3",

@@ -5,62 +5,19 @@ Imports are lazy, so heuristics do not need torch and models do not need Ray. A 
 ``custom_model.py``.
 """
 
-from __future__ import annotations
-
 import re
 from importlib import import_module
 from importlib.util import find_spec
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
-if TYPE_CHECKING:
-    from camac_dra.models.acting import JointPolicy as JointPolicy
-    from camac_dra.models.base import BaseModel as BaseModel
-    from camac_dra.models.base import load_model as load_model
-    from camac_dra.models.boards import BoardModel as BoardModel
-    from camac_dra.models.boards import Reading as Reading
-    from camac_dra.models.deciding import Decider as Decider
-    from camac_dra.models.deciding import Heard as Heard
-    from camac_dra.models.deciding import Prepared as Prepared
-    from camac_dra.models.dqn_agent import DQNAgent as DQNAgent
-    from camac_dra.models.factory import as_policy as as_policy
-    from camac_dra.models.networks.attention import AttentionNetwork as AttentionNetwork
-    from camac_dra.models.networks.boards import BoardNetwork as BoardNetwork
-    from camac_dra.models.networks.communication import CommunicationNetwork as CommunicationNetwork
-    from camac_dra.models.networks.graph import GraphNeuralNetwork as GraphNeuralNetwork
-    from camac_dra.models.policy_loading import load_policy as load_policy
-    from camac_dra.models.policy_network import PolicyNetwork as PolicyNetwork
-    from camac_dra.models.value_networks import QNetwork as QNetwork
-    from camac_dra.models.value_networks import ValueNetwork as ValueNetwork
+import lazy_loader
 
-_MODULES = {
-    "AttentionNetwork": "networks.attention",
-    "BaseModel": "base",
-    "BoardModel": "boards",
-    "BoardNetwork": "networks.boards",
-    "CommunicationNetwork": "networks.communication",
-    "DQNAgent": "dqn_agent",
-    "Decider": "deciding",
-    "GraphNeuralNetwork": "networks.graph",
-    "Heard": "deciding",
-    "JointPolicy": "acting",
-    "PolicyNetwork": "policy_network",
-    "Prepared": "deciding",
-    "QNetwork": "value_networks",
-    "Reading": "boards",
-    "ValueNetwork": "value_networks",
-    "as_policy": "factory",
-    "load_model": "base",
-    "load_policy": "policy_loading",
-}
-
-__all__ = list(_MODULES)
+_exported, __dir__, __all__ = lazy_loader.attach_stub(__name__, __file__)
 
 
 def __getattr__(name: str) -> Any:
-    module = _MODULES.get(name) or _module_named_after(name)
-    if module is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{module}"), name)
+    module = None if name in __all__ else _module_named_after(name)
+    return getattr(import_module(f"{__name__}.{module}"), name) if module else _exported(name)
 
 
 def _module_named_after(name: str) -> str | None:

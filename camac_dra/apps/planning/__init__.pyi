@@ -1,0 +1,1 @@
+from .report import make_plan as make_plan

@@ -1,0 +1,10 @@
+from .agent import Agent as Agent
+from .agreement import make_agreement as make_agreement
+from .conflict_resolver import ConflictResolver as ConflictResolver
+from .message_bus import MessageBus as MessageBus
+from .plant import MeasuredPlant as MeasuredPlant
+from .plant import Plant as Plant
+from .plant import SimulatedPlant as SimulatedPlant
+from .protocol import Protocol as Protocol
+from .scheduler import Scheduler as Scheduler
+from .state_sync import StateSync as StateSync

@@ -1,0 +1,1 @@
+from .agents import deploy_agent as deploy_agent

@@ -1,0 +1,9 @@
+from .adapters.dicts import Environment as Environment
+from .adapters.dicts import ResourcePool as ResourcePool
+from .adapters.pettingzoo import parallel_env as parallel_env
+from .adapters.rllib import RLlibEnvironment as RLlibEnvironment
+from .allocation.constraints import Constraints as Constraints
+from .dynamics import Dynamics as Dynamics
+from .foreign import ForeignVectorEnvironment as ForeignVectorEnvironment
+from .topology import Topology as Topology
+from .vector_environment import VectorEnvironment as VectorEnvironment
