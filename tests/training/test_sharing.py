@@ -172,7 +172,7 @@ def shipped(name, size=None):
     small = {"environment.max_episode_length": 12, "training.num_envs": 2, "training.batch_size": 64}
     small |= {"training.num_epochs": 1}
     design = {"model.bidding": "slack"} if name == "gpu_carbon" else {}  # forecasters have no replicas
-    config = build_config(name, small | design, size)
+    config = build_config(name, small | design, size, refuse_unused="none")
     return config, vector_factory(config)
 
 
