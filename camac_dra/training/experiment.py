@@ -81,7 +81,6 @@ _LIMITS = {
     Status.OUT_OF_TIME: "training.time_limit",
     Status.STOPPED_EARLY: "training.early_stopping_patience",
 }
-_NEW_RUN = "start a new run under another --training.name"
 # The settings that leave the result of a finished run valid.
 _NEUTRAL_SETTINGS = {*_LIMITS.values(), *(f"training.{name}" for name in SESSION_SETTINGS)}
 
@@ -116,6 +115,7 @@ class Experiment:
         config: Config,
         run: RunDirectory,
         options: SessionOptions,
+        outputs: OutputWatch,
         team: PolicyMapping | None = None,
         initial: InitialAgents | None = None,
     ) -> None:
@@ -131,8 +131,10 @@ class Experiment:
         run.checkpoints.keeps_replay = (
             training.checkpoint_replay or not spec_for(config.model.type).replay_buffer
         )
+        run.checkpoints.keep = training.keep_checkpoints
         started = time.monotonic()
         with ExitStack() as stack:
+            stack.callback(outputs.record, run)  # when all environments are closed
             stack.enter_context(spare_processes())
             stack.enter_context(task_for(config, probe=False).prepared_checks())
             processes = count_extra_processes(config)
@@ -176,6 +178,7 @@ class Experiment:
                 self.loop = TrainingLoop(config, self.algorithm, run, options.display, options.address)
             self.loop.startup_seconds = startup_seconds
             stack.enter_context(reused_instances())
+            outputs.record(run)  # also at once, since the process may be killed
             self._session = stack.pop_all()
 
     @classmethod
@@ -193,7 +196,7 @@ class Experiment:
         config = fit_run_to_data(config)
         probes_later = is_spread(config.training.num_workers)  # with the workers' help
         with spare_processes():
-            team = _check_setup(config, options)
+            team = check_training_setup(config, gpu_elsewhere=options.address is not None)
             if not probes_later:
                 task_for(config).check_episodes()
         if (initial := load_initial_agents(config, team)) is not None:
@@ -205,11 +208,10 @@ class Experiment:
             run.add_provenance(_provenance(config) | initial_provenance(config))
             if (message := describe_trace_costs(config.environment)) is not None:
                 options.display.say(message)
-            experiment = cls(config, run, options, initial=initial)
+            experiment = cls(config, run, options, outputs, initial=initial)
             undo.callback(experiment._session.close)
             if probes_later:
                 experiment.loop.task.check_episodes()
-            experiment._record_outputs(outputs)
             undo.pop_all()
         return experiment
 
@@ -259,17 +261,19 @@ class Experiment:
             checkpoint = read_checkpoint(source)
             config = _resumed_config(source, checkpoint, overrides, options.trust)
             outputs = OutputWatch(config)
-            team = _resumed_team(source, checkpoint, config, options)
+            current = check_training_setup(config, checkpoint.team, gpu_elsewhere=options.address is not None)
+            if differing := "; ".join(checkpoint.team.differences(current).values()):
+                raise CheckpointError(f"{source}: belongs to another environment: {differing}")
+            team = replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
             if run is None:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
-            run.checkpoints.keep = config.training.keep_checkpoints
             changes = changed_overrides(checkpoint.config, CONFIG, overrides)
             changed = changed_inputs(run.path, checkpoint, config) - outputs.written()
             changed |= changes.keys() & {"environment.reward_fn"}
             if changed and same_command and run.read_metrics().get("status") != Status.FAILED.value:
-                raise changed_inputs_error(run.path, changed, _NEW_RUN)
-            experiment = cls(config, run, options, team)
+                raise changed_inputs_error(run.path, changed)
+            experiment = cls(config, run, options, outputs, team)
             undo.callback(experiment.close)
             with reporting_corruption(source):
                 experiment.loop.restore(checkpoint.without_replay() if changed else checkpoint)
@@ -277,17 +281,8 @@ class Experiment:
             experiment._check_finished(checkpoint, changes, outdating)
             if not experiment.was_finished:
                 experiment._begin_session(source, checkpoint, changed, options.display)
-                experiment._record_outputs(outputs)
             undo.pop_all()
         return experiment
-
-    def _record_outputs(self, outputs: OutputWatch) -> None:
-        """Record the outputs at once, since the process may be killed, and again at the end of `close`."""
-        outputs.record(self.run)
-        session = ExitStack()
-        session.callback(outputs.record, self.run)
-        session.enter_context(self._session)
-        self._session = session
 
     def _check_finished(
         self, checkpoint: Checkpoint, changes: Mapping[str, Any], outdating: set[str]
@@ -305,8 +300,9 @@ class Experiment:
         status = Status.COMPLETE if complete else self.loop.stop_reason(seconds)
         if status is None:
             return
-        if outdating and recorded in [final.value for final in _LIMITS]:
-            raise changed_inputs_error(self.run.path, outdating, _NEW_RUN)
+        self.was_finished = recorded in [final.value for final in _LIMITS]
+        if self.was_finished and outdating:
+            raise changed_inputs_error(self.run.path, outdating)
         logger.warning(
             "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s",
             self.run.path,
@@ -314,10 +310,9 @@ class Experiment:
             checkpoint.env_steps // self.config.environment.max_episode_length,
             _LIMITS[status],
         )
-        if recorded in [final.value for final in _LIMITS]:
-            self.was_finished = True
+        if self.was_finished:
             self.loop.status = Status(recorded)
-            if unused := [f"--{name}" for name in changes if name in CHANGEABLE_ON_RESUME]:
+            if unused := [f"--{name}" for name in changes]:
                 logger.warning("%s: not saved, because a finished run keeps its settings", ", ".join(unused))
 
     def _begin_session(
@@ -461,14 +456,6 @@ class Experiment:
         self.close()
 
 
-def _check_setup(config: Config, options: SessionOptions, team: PolicyMapping | None = None) -> PolicyMapping:
-    """Validate the configuration, and return the mapping from agents to policies.
-
-    If the run uses a cluster, the check does not require a GPU on this machine.
-    """
-    return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
-
-
 def _provenance(config: Config) -> dict[str, Any]:
     training = config.training
     seeds = {
@@ -518,16 +505,6 @@ def _resumed_config(
     return config
 
 
-def _resumed_team(
-    source: Path, checkpoint: Checkpoint, config: Config, options: SessionOptions
-) -> PolicyMapping:
-    """Return the checkpoint's mapping from agents to policies, which must fit the environment."""
-    current = _check_setup(config, options, checkpoint.team)
-    if differing := checkpoint.team.differences(current):
-        raise CheckpointError(f"{source}: belongs to another environment: {'; '.join(differing.values())}")
-    return replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
-
-
 def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) -> None:
     """Reject data files other than those that the checkpoint was trained on. They may have moved."""
     run_dir = find_run_directory(source)
@@ -539,7 +516,7 @@ def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) 
         if before and digest not in ([before[path]] if path in before else before.values())
     ]
     if changed:
-        raise changed_inputs_error(run_dir or source, changed, _NEW_RUN)
+        raise changed_inputs_error(run_dir or source, changed)
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:

@@ -14,10 +14,8 @@ from typing import Any
 from camac_dra.utils.code_files import code_digests
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
-from camac_dra.utils.upload.manifest import file_digest
+from camac_dra.utils.upload.manifest import MAX_COMPARED_FILES, file_digest
 from camac_dra.utils.upload.texts import possible_paths
-
-MAX_FOLDER_ENTRIES = 10_000  # that are compared
 
 
 def data_files(config: Config) -> list[str]:
@@ -55,7 +53,8 @@ def option_paths(config: Config) -> dict[str, int]:
         if not path.strip("./*") or "\0" in path:  # a decimal point, a separator or a wildcard
             continue
         inside = os.path.join(glob.escape(path), "**") if os.path.isdir(path) else path
-        for found in (path, *islice(glob.iglob(inside, recursive=True), MAX_FOLDER_ENTRIES)):
+        named = os.path.dirname(path) if "*" in path else path  # a pattern's folder shows new matches
+        for found in (named, *islice(glob.iglob(inside, recursive=True), MAX_COMPARED_FILES)):
             if (os.path.isfile(found) or os.path.isdir(found)) and "__pycache__" not in found:
                 with suppress(OSError):
                     times[os.path.normpath(found)] = os.stat(found).st_mtime_ns
@@ -69,10 +68,7 @@ def _find_files(value: Any) -> list[str]:
 
 
 def replaced(settings: Any, paths: Mapping[str, str]) -> Any:
-    """Return a copy of nested settings in which each file path in ``paths`` is replaced.
-
-    ``paths`` maps each old path to its new path.
-    """
+    """Return a copy of nested settings with new file paths. ``paths`` maps each old path to its new one."""
     if isinstance(settings, Mapping):
         return {name: replaced(value, paths) for name, value in settings.items()}
     return paths.get(settings, settings) if isinstance(settings, str) else settings

@@ -6,7 +6,6 @@ import copy
 import inspect
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
-from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -75,14 +74,12 @@ def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str
         }
         described = {"type": class_path(type(model)), "options": options}
     requested = merged.get("model") or {}
-    _warn_of_ignored_layers(
-        model, {name: requested[name] for name in layers if name in described and name in requested}
-    )
     merged["model"] = {**requested, "recurrent_size": None, **described, **_learning_rate(model, requested)}
     # A user's model predicts one value per action, which rules out factored credit.
     scaled = builtin_type is not None and model_config.get("normalize_observations", False)
     forced = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
-    _warn_of_overruled("model", requested, {"type": described["type"], "recurrent_size": None})
+    built = {name: described[name] for name in ("type", *layers) if name in described}
+    _warn_of_overruled("model", requested, {"recurrent_size": None, **built})
     _warn_of_overruled("training", merged.get("training") or {}, forced)
     merged["training"] = {**(merged.get("training") or {}), **forced}
     merged["environment"] = problem.model_dump()
@@ -152,22 +149,11 @@ def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, 
     return {}
 
 
-def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> None:
-    """Warn about layer settings that have no effect because ``model`` was built with different values."""
-    model_config = model.get_config()
-    defaults = ModelConfig()
-    for name, value in plain(requested).items():
-        if value not in (model_config[name], defaults.default_at(name)):
-            warn_once(
-                f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was created "
-                f"with {shown(model_config[name])}. Pass {name} to the model's constructor as well"
-            )
-
-
 def _warn_of_overruled(section: str, requested: Mapping[str, Any], used: Mapping[str, Any]) -> None:
     """Warn about settings that the user has changed, but that a `Trainer` decides from the model."""
     for name, value in used.items():
-        if (given := requested.get(name, value)) not in (value, attrgetter(f"{section}.{name}")(Config())):
+        given = plain(requested.get(name, value))
+        if given not in (plain(value), Config().value_at(f"{section}.{name}")):
             warn_once(f"{section}.{name}: {shown(given)} has no effect. This Trainer uses {shown(value)}")
 
 
@@ -190,7 +176,7 @@ def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
 def check_late_settings(config: Config, previous: Config) -> None:
     """Raise `ConfigurationError` if an assigned ``config`` does not fit what was built already."""
     for path in _BUILT_FROM:
-        if attrgetter(path)(config) != attrgetter(path)(previous):
+        if config.value_at(path) != previous.value_at(path):
             raise ConfigurationError(
                 f"{path} was changed after the Trainer was built from it. Create a new Trainer"
             )

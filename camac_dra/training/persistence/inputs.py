@@ -47,12 +47,12 @@ def check_same_inputs(run_dir: Path, config: Config) -> None:
     """Raise `ConfigurationError` if the run in ``run_dir``, if any, was trained with other code or files."""
     for latest in checkpoints_in(run_dir / FOLDER)[-1:]:
         if changed := changed_inputs(run_dir, read_checkpoint(latest), config):
-            raise changed_inputs_error(run_dir, changed, "choose another folder")
+            raise changed_inputs_error(run_dir, changed)
 
 
-def changed_inputs_error(run_dir: Path, changed: Iterable[str], remedy: str) -> ConfigurationError:
+def changed_inputs_error(run_dir: Path, changed: Iterable[str]) -> ConfigurationError:
     """Return the error for a run whose results do not hold for the ``changed`` inputs."""
     return ConfigurationError(
         f"{', '.join(sorted(changed)[:MAX_LISTED])}: has changed since {run_dir} was trained, so its "
-        f"results no longer apply. Undo the change, or {remedy}"
+        "results do not apply. Undo the change, or start anew under another --training.name or --output"
     )
