@@ -37,10 +37,12 @@ from camac_dra.rllib.board_steps import STEP_ROWS, StepRows, join_steps, pack_st
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
-from camac_dra.rllib.ranking_check import check_ranking_decides
 from camac_dra.rllib.running import EpisodeSummary
 from camac_dra.utils.customisation import is_customised
-from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
+from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
+from camac_dra.utils.schema.base import shown
+
+_MIN_GAP = 1e-4  # relative to the others; keeps bids apart in a resolver that rounds them
 
 
 class _Step(NamedTuple):
@@ -182,7 +184,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
             actions = np.zeros((*core.present.shape, 1), np.float32)
             actions[env_index, agent, 0] = decision.amount
             if explore and core.config.has_custom_auction:
-                check_ranking_decides(core, actions[..., 0], self._noise)
+                _check_ranking_decides(core, actions[..., 0], self._noise)
             result = self.env.step(actions)
             self._track_episodes(result)
 
@@ -238,3 +240,41 @@ class AuctionEnvRunner(ArrayEnvRunner):
         if not np.isfinite(scores).all():
             raise TrainingDivergedError("the bidding network's scores must be finite, got NaN or infinity")
         return scores
+
+
+def _check_ranking_decides(core: VectorEnvironment, bids: np.ndarray, rng: np.random.Generator) -> None:
+    """Resolve this step's ``bids`` (B, N), which are 0 for non-bidders, and random ones of the same ranking.
+
+    `PPOAuctions` knows the probability of a ranking. Its gradient would miss any effect of the values.
+
+    Raises:
+        ConfigurationError: the grants differ in an environment without tied bids.
+    """
+    ascending = np.sort(bids, axis=1)
+    has_ties = ((np.diff(ascending, axis=1) == 0.0) & (ascending[:, 1:] > 0.0)).any(axis=1)
+    others = _with_same_ranking(bids, rng)
+    grants, other_grants = (
+        core.grants_of(core.requests_from_actions(each[..., None])) for each in (bids, others)
+    )
+    differs = ~np.isclose(grants, other_grants, rtol=1e-6, atol=0.0).all(axis=(1, 2)) & ~has_ties
+    if differs.any():
+        env = differs.argmax()
+        first, second = (
+            np.array2string(each[env][bids[env] > 0.0], precision=4, threshold=8) for each in (bids, others)
+        )
+        raise ConfigurationError(
+            f"environment.mechanism: with AuctionPPO, the grants of {shown(core.config.mechanism)} must "
+            f"depend only on the ranking of the bids, but they differ for the bids {first} and {second}. "
+            "An agent's bid is its request divided by the argument 'most', which highest_bid needs too. For "
+            "a resolver that uses the bids' values, train with PPO"
+        )
+
+
+def _with_same_ranking(bids: np.ndarray, rng: np.random.Generator) -> np.ndarray:
+    """Return new bids (B, N) in (0, 1), the range of baselines' bids. Uneven gaps cross any margins."""
+    is_bid = bids > 0.0
+    is_slot = np.pad(np.sort(is_bid, axis=1), ((0, 0), (0, 1)), constant_values=True)  # (B, N + 1)
+    levels = ((rng.random(is_slot.shape) ** 4 + _MIN_GAP) * is_slot).cumsum(axis=1)
+    ascending = levels[:, :-1] / levels[:, -1:]
+    ranks = bids.argsort(axis=1).argsort(axis=1)
+    return np.take_along_axis(ascending, ranks, axis=1) * is_bid

@@ -5,7 +5,7 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from camac_dra.training.distributed.messages import decode, encode
+from camac_dra.training.distributed.group import decode, encode
 from tests.training.small_runs import assert_equal_states
 
 DTYPES = [torch.bool, torch.uint8, torch.int32, torch.int64, torch.float32, torch.float64]

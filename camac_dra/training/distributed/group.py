@@ -6,6 +6,8 @@ without affecting that code.
 
 from __future__ import annotations
 
+import json
+import math
 import secrets
 import socket
 import time
@@ -15,9 +17,17 @@ from dataclasses import dataclass, field
 import numpy as np
 import torch
 
+from camac_dra.training.algorithms.peers import Columns
 from camac_dra.training.distributed.connections import Address, connect, exchange
-from camac_dra.training.distributed.messages import Message, decode, encode
 from camac_dra.utils.errors import PeerLostError, first_line
+
+Message = dict[str, Columns]  # tensors by policy and column
+
+_DTYPES = {
+    str(dtype): dtype
+    for dtype in (torch.bool, torch.uint8, torch.int32, torch.int64, torch.float32, torch.float64)
+}
+_ALIGNMENT = 8  # bytes; a tensor can only be viewed at a multiple of its element size
 
 
 @dataclass(frozen=True)
@@ -115,3 +125,38 @@ class Group:
         for rank, data in zip(self._connections, incoming, strict=True):
             received[rank] = data.view(vectors[rank].dtype)
         return received
+
+
+def encode(message: Message) -> torch.Tensor:
+    """Return a uint8 vector of a JSON header and the tensors' bytes. Unlike a pickle, it cannot run code."""
+    header = {
+        policy: {name: [str(column.dtype), list(column.shape)] for name, column in columns.items()}
+        for policy, columns in message.items()
+    }
+    text = torch.frombuffer(bytearray(json.dumps(header).encode()), dtype=torch.uint8)
+    tensors = [torch.tensor([len(text)]), text]
+    tensors += [column for columns in message.values() for column in columns.values()]
+    data = torch.zeros(sum(_padded(tensor.nbytes) for tensor in tensors), dtype=torch.uint8)
+    offset = 0
+    for tensor in tensors:
+        data[offset : offset + tensor.nbytes].view(tensor.dtype).view(tensor.shape).copy_(tensor)
+        offset += _padded(tensor.nbytes)
+    return data
+
+
+def decode(data: torch.Tensor) -> Message:
+    """Return the message that `encode` turned into ``data``. Its tensors share the memory of ``data``."""
+    length = int(data[:_ALIGNMENT].view(torch.int64))
+    header = json.loads(data[_ALIGNMENT : _ALIGNMENT + length].numpy().tobytes())
+    offset = _ALIGNMENT + _padded(length)
+    message: Message = {policy: {} for policy in header}
+    for policy, columns in header.items():
+        for name, (dtype, shape) in columns.items():
+            size = math.prod(shape) * _DTYPES[dtype].itemsize
+            message[policy][name] = data[offset : offset + size].view(_DTYPES[dtype]).view(shape)
+            offset += _padded(size)
+    return message
+
+
+def _padded(size: int) -> int:
+    return math.ceil(size / _ALIGNMENT) * _ALIGNMENT
