@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from camac_dra.deployment.plants import KubernetesPlant
-from camac_dra.deployment.plants.kubernetes import eviction
+from camac_dra.deployment.plants.kubernetes import eviction, lease
 from tests.coordination.small_plants import problem
 from tests.deployment.kubernetes_plants import Start
 from tests.deployment.kubernetes_teams import Team, account_token, kubeconfig
@@ -41,3 +41,10 @@ def start(teams: list[Team], monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]
     yield start_plant
     for plant in plants:
         plant.close()
+
+
+@pytest.fixture
+def expired_leases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Make every deployment seem to have crashed."""
+    monkeypatch.setattr(lease, "keep_lease", lambda *_: None)
+    monkeypatch.setattr(lease, "LEASE_SECONDS", 0.0)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterator
 from itertools import groupby
 
+import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from camac_dra.deployment.plants.kubernetes.workloads import count_indexes
-from tests.deployment.kubernetes_plants import Start, decide_until
+from tests.deployment.kubernetes_plants import Start, cpu_quota, decide_until
 from tests.deployment.kubernetes_teams import Team, pod_spec
 from tests.real_kubernetes import ControlPlane, eventually
 
@@ -70,8 +71,8 @@ def test_unschedulable_pods_in_several_namespaces_are_reported_in_one_warning(
 
 @pytest.fixture
 def node(kubernetes: ControlPlane) -> Iterator[None]:
-    """Add a node with 8 GPUs, and remove the taint that the server gives a new one."""
-    status = {"allocatable": {"nvidia.com/gpu": "8"}, "capacity": {"nvidia.com/gpu": "8"}}
+    """Add a node with 8 cores and 8 GPUs, and remove the taint that the server gives a new one."""
+    status = {part: {"cpu": "8", "nvidia.com/gpu": "8"} for part in ("allocatable", "capacity")}
     kubernetes.request("POST", "/api/v1/nodes", {"metadata": {"name": "only"}, "status": status})
     kubernetes.request("PATCH", NODE, {"spec": {"taints": None}})
     yield
@@ -81,24 +82,58 @@ def node(kubernetes: ControlPlane) -> Iterator[None]:
 @pytest.mark.slow
 @pytest.mark.usefixtures("node")
 @pytest.mark.parametrize(
+    "spec",
+    [
+        {"unschedulable": True},
+        {"taints": [{"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"}]},
+    ],
+)
+@pytest.mark.parametrize(("capacity", "usable"), [(8.0, 2.0), (12.0, 6.0)], ids=["fixed", "autoscaled"])
+def test_free_capacity_of_a_node_out_of_service_is_not_handed_out(
+    kubernetes, teams, start: Start, spec, capacity: float, usable: float
+) -> None:
+    search, ads = teams
+    search.create("pods", "running", pod_spec(2) | {"nodeName": "only"})
+    kubernetes.request("PATCH", NODE, {"spec": spec})
+    plant = start(cpu=capacity)
+    decide_until(plant, ads.quota)
+    ads.run("replicasets", "web", 1, replicas=20)
+    decide_until(plant, lambda: plant.observe().pending[1].item() == 20.0 and ads.held() == usable - 2.0)
+    assert (plant.observe().capacity.item(), cpu_quota(ads)) == (usable, usable - 2.0)
+    kubernetes.request("PATCH", NODE, {"spec": {"unschedulable": None, "taints": None}})
+    decide_until(plant, lambda: ads.held() == capacity - 2.0)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("node")
+def test_nothing_is_granted_while_all_nodes_are_cordoned(kubernetes, teams, start: Start) -> None:
+    kubernetes.request("PATCH", NODE, {"spec": {"unschedulable": True}})
+    plant = start(cpu=8.0)
+    decide_until(plant, teams[0].quota)
+    teams[0].run("replicasets", "web", 1, replicas=2)
+    decide_until(plant, lambda: plant.observe().pending.sum() == 2.0)
+    assert np.isfinite(plant.observe().observations).all()
+    assert cpu_quota(teams[0]) == 0.0
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("node")
+@pytest.mark.parametrize(
     ("spec", "warnings"),
     [
-        ({"unschedulable": True}, 1),
         ({"taints": [{"key": "maintenance", "effect": "NoSchedule"}]}, 1),
         ({"taints": [{"key": "maintenance", "effect": "NoExecute"}]}, 1),
         ({"taints": [{"key": "maintenance", "effect": "PreferNoSchedule"}]}, 0),
         ({"taints": [{"key": "nvidia.com/gpu", "effect": "NoSchedule"}]}, 0),
     ],
 )
-def test_cordoned_or_tainted_node_triggers_a_warning(
-    kubernetes, start: Start, caplog, spec, warnings
-) -> None:
+def test_tainted_node_triggers_a_warning(kubernetes, start: Start, caplog, spec, warnings) -> None:
     plant = start(gpu=8.0)
     assert "but the nodes" not in caplog.text
     kubernetes.request("PATCH", NODE, {"spec": spec})
     for _ in range(2):
         plant.measure()
-    assert caplog.text.count("offer 0 of nvidia.com/gpu, and 8 more on cordoned or tainted nodes") == warnings
+    assert caplog.text.count("offer 0 of nvidia.com/gpu, and 8 more on tainted nodes") == warnings
 
 
 @pytest.mark.slow

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -14,9 +15,10 @@ import yaml
 
 from camac_dra import run
 from camac_dra.deployment.plants import KubernetesPlant, clean
-from camac_dra.deployment.plants.kubernetes import api, quotas
+from camac_dra.deployment.plants.kubernetes import api, lease, quotas
 from camac_dra.deployment.plants.kubernetes import plant as plant_module
 from camac_dra.deployment.plants.kubernetes.workloads import Resources
+from camac_dra.deployment.runtime import connection
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.training.experiment import Experiment
@@ -131,6 +133,8 @@ def test_no_new_pod_starts_while_running_pods_exceed_the_capacity(teams, start: 
     decide_until(plant, lambda: search.quota() and ads.quota())
     assert (cpu_quota(search), cpu_quota(ads)) == (3.0, 0.0), "not even a replacement fits"
     assert caplog.text.count("Pods have requested 6 cpu in total, but the capacity is 4") == 1
+    with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
+        assert deployment.run(2).over_capacity == 2
     ads.patch("deployments/web", {"spec": {"replicas": 4}})
     search.patch("deployments/web", {"spec": {"replicas": 2}})
     decide_until(plant, lambda: ads.held() == 2.0)
@@ -147,7 +151,9 @@ def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start
     search.run("deployments", "web", 1, replicas=2)
     decide_until(plant, lambda: plant.observe().askable[0, 0] == 2.0)
     with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
-        worst = deployment.run(3).got_least[0]
+        summary = deployment.run(3)
+    worst = summary.got_least[0]
+    assert summary.over_capacity == 0
     assert (worst.agent, worst.resource, worst.share) == (search.name, "cpu", 0.0)
     assert worst.why == f"{ads.name} held more than its own grant"
 
@@ -350,15 +356,35 @@ def test_terminating_namespace_is_treated_as_absent(teams: list[Team], start: St
 
 
 @pytest.mark.slow
-def test_kueue_label_triggers_a_warning(teams: list[Team], start: Start, caplog) -> None:
-    spec = {"suspend": True, "template": {"spec": pod_spec(1)}}
-    teams[0].create("jobs", "job", spec, labels={"kueue.x-k8s.io/queue-name": "main"})
-    start(cpu=4.0)
-    assert "uses Kueue" in caplog.text
+@pytest.mark.parametrize("kind", ["jobs", "pods"])
+def test_a_namespace_that_uses_kueue_gets_no_quota(teams: list[Team], start: Start, kind: str) -> None:
+    spec = {"suspend": True, "template": {"spec": pod_spec(1)}} if kind == "jobs" else pod_spec(1)
+    teams[0].create(kind, "work", spec, labels={"kueue.x-k8s.io/queue-name": "main"})
+    with pytest.raises(PlantError, match=f"Kueue admits the workloads of the namespace {teams[0].name}"):
+        start(cpu=4.0).actuate(np.ones((2, 1)))
+    assert [team.limits() for team in teams] == [[], []]
 
 
 @pytest.mark.slow
-def test_newer_deployment_takes_over_the_quotas_of_an_older_deployment(
+def test_a_second_deployment_is_refused_until_the_first_has_stopped(
+    teams: list[Team], start: Start, monkeypatch
+) -> None:
+    monkeypatch.setattr(lease, "RENEW_SECONDS", 0.1)
+    first = start(cpu=4.0)
+    decide_until(first, teams[0].quota)
+    second = KubernetesPlant("", problem([teams[1].name], cpu=4.0), 0.0)  # shares only one namespace
+    with closing(second):
+        with pytest.raises(PlantError, match="another `deploy` is running"):
+            second.check_writable()
+        decide_until(first, teams[1].quota)
+        first.close()
+        second.actuate(np.ones((1, 1)))
+        assert [bool(team.limits()) for team in teams] == [False, True]
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("expired_leases")
+def test_newer_deployment_takes_over_the_quotas_of_an_unresponsive_one(
     teams: list[Team], start: Start
 ) -> None:
     first = start(cpu=4.0, memory=4.0)
@@ -374,6 +400,7 @@ def test_newer_deployment_takes_over_the_quotas_of_an_older_deployment(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expired_leases")
 @pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
 def test_older_deployment_fails_to_write_quotas_after_a_newer_one_takes_them_over(
     teams, start: Start, monkeypatch, grant
@@ -464,7 +491,10 @@ def test_shadow_deployment_from_the_manifest_only_lists_kubernetes_objects(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_learning_agents_defer_a_job_until_its_deadline_when_the_price_is_high(teams, tmp_path: Path) -> None:
+def test_learning_agents_defer_a_job_until_its_deadline_when_the_price_is_high(
+    teams, tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(connection, "_match_training_step", lambda *_: None)  # an hour lasts 0.1 s
     config = shifting(tmp_path, [team.name for team in teams])
     with Experiment.start(config) as experiment:
         experiment.train()

@@ -116,6 +116,7 @@ def test_plant_raises_if_its_quotas_would_reject_existing_workloads(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expired_leases")
 def test_plant_only_warns_if_a_workload_added_after_startup_omits_a_resource_request(
     teams, start: Start, caplog
 ) -> None:
@@ -249,6 +250,7 @@ def test_pod_count_limit_added_to_the_plants_quota_applies_to_best_effort_pods(
 
 
 @pytest.mark.slow
+@pytest.mark.usefixtures("expired_leases")
 def test_new_run_with_different_resources_replaces_the_old_quotas(teams, start: Start) -> None:
     search = teams[0]
     decide_until(start(cpu=4.0, gpu=1.0), lambda: search.quota("camac-dra-devices"))

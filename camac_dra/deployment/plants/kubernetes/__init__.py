@@ -3,7 +3,7 @@
 A "managed" quota is one that `deploy` writes. All other quotas are "external".
 
 Each module in this list may import only the modules listed after it: plant, excess, eviction, checks,
-limits, whole_pods, snapshot, nodes, blind_spots, workloads, quota_history, quotas, api, credentials.
+lease, limits, whole_pods, snapshot, nodes, blind_spots, workloads, quota_history, quotas, api, credentials.
 """
 
 from camac_dra.deployment.plants.kubernetes.plant import KubernetesPlant

@@ -16,6 +16,8 @@ from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, Resources
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError, did_you_mean
 
+_KUEUE_ADVICE = "Quotas may refuse pods that it admits. Remove its namespaces from environment.agent_names"
+
 _log = logging.getLogger(__name__)
 
 
@@ -84,17 +86,17 @@ class ClusterWarnings:
         for column, (name, capacity) in enumerate(self._capacities.items()):
             scale = self._resources.scale[column]
             total = supply.total[column] / scale
-            schedulable = supply.schedulable[column] / scale
+            tainted = supply.tainted[column] / scale
             offer = f"environment.resource_limits.{name} is {capacity:g}, but the nodes of {self._url} offer"
             kind = self._resources.names[column]
             if capacity > total * ROUNDING:
                 shortages[name, "absent"] = (
                     f"{offer} {total:g} of {kind}. Check the resource name and the unit (cores, GiB)"
                 )
-            elif capacity > schedulable * ROUNDING:
-                shortages[name, "unschedulable"] = (
-                    f"{offer} {schedulable:g} of {kind}, and {total - schedulable:g} more on cordoned or "
-                    "tainted nodes. Quotas still hand out the whole capacity, so pods may stay pending"
+            elif capacity > (total - tainted) * ROUNDING:
+                shortages[name, "tainted"] = (
+                    f"{offer} {total - tainted:g} of {kind}, and {tainted:g} more on tainted nodes. "
+                    "Pods that do not tolerate the taints may stay pending"
                 )
         for shortage, warning in shortages.items():
             if shortage not in self._shortages:
@@ -103,29 +105,23 @@ class ClusterWarnings:
 
 
 def check_start(url: str, snapshot: Snapshot) -> None:
-    """Check a cluster's first snapshot for missing namespaces and for limits set by other `deploy` runs.
-
-    Raise `PlantError` if an agent's namespace does not exist. Limits set by other runs cause only a warning.
-    """
+    """Raise `PlantError` if an agent's namespace is missing; warn of `deploy`'s limits in other ones."""
     if missing := [namespace.name for namespace in snapshot.namespaces if namespace.phase == "missing"]:
         raise PlantError(
             f"{url}: environment.agent_names lists a namespace that does not exist: "
             f"{missing[0]!r}.{did_you_mean(missing[0], snapshot.all_names)}"
-        )
-    if limited := [
-        namespace.name
-        for namespace in snapshot.namespaces
-        if namespace.quota or namespace.has_old_limit_range
-    ]:
-        warn_once(
-            f"Another `deploy` has set limits in {_format_namespaces(limited)}; "
-            "this run takes over those limits unless --shadow is set"
         )
     if snapshot.stray_namespaces:
         warn_once(
             f"Another `deploy` has set limits in {_format_namespaces(snapshot.stray_namespaces)}; "
             "if it is no longer running, run `clean`"
         )
+
+
+def check_kueue(url: str, namespaces: Sequence[Namespace]) -> None:
+    """Raise `PlantError` if a namespace that uses Kueue would get its first quota."""
+    if names := [namespace.name for namespace in namespaces if namespace.has_kueue and not namespace.quota]:
+        raise PlantError(f"{url}: Kueue admits the workloads of {_format_namespaces(names)}. {_KUEUE_ADVICE}")
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
@@ -180,10 +176,7 @@ def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stu
     if not namespace.active:
         warn_once(f"{subject} is being deleted or no longer exists, so its agent is treated as absent")
     if namespace.has_kueue:
-        warn_once(
-            f"{subject} uses Kueue. Kueue may admit a workload whose pods the quotas then refuse. "
-            "Remove the namespace from environment.agent_names"
-        )
+        warn_once(f"{subject} uses Kueue. {_KUEUE_ADVICE}")
     if stuck:
         warn_once(f"{subject} has a quota that does not take effect. Is kube-controller-manager running?")
     for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):

@@ -27,6 +27,7 @@ from camac_dra.deployment.plants.kubernetes.api import (
 from camac_dra.deployment.plants.kubernetes.quotas import (
     NAME,
     RECOUNT,
+    RENEWED,
     RUN,
     has_other_limits,
     managed_keys,
@@ -211,7 +212,7 @@ def _remove_quota(api: Api, quota: Object) -> None:
     """
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
-        metadata = {"annotations": dict.fromkeys((RUN, ABOUT))}
+        metadata = {"annotations": dict.fromkeys((RUN, RENEWED, ABOUT))}
         spec = {"hard": dict.fromkeys(managed_keys(quota)), "scopeSelector": None}
         api.request("PATCH", path, {"metadata": metadata, "spec": spec}, (404,))
     else:

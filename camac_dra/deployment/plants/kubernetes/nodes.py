@@ -9,8 +9,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.deployment.plants.kubernetes.api import Api, Object
+from camac_dra.deployment.plants.kubernetes.api import Api
 from camac_dra.deployment.plants.kubernetes.workloads import Resources
+
+_OUT_OF_SERVICE = {"node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"}  # taints
 
 
 @dataclass(frozen=True, slots=True)
@@ -18,7 +20,8 @@ class Supply:
     """The total allocatable resources of the nodes."""
 
     total: np.ndarray  # (R,)
-    schedulable: np.ndarray  # (R,) without cordoned and tainted nodes
+    out_of_service: dict[str, np.ndarray]  # (R,) of each cordoned or unready node, by name
+    tainted: np.ndarray  # (R,) of the other nodes that accept only pods with a toleration
 
 
 def read_supply(api: Api, resources: Resources) -> Supply | None:
@@ -26,23 +29,16 @@ def read_supply(api: Api, resources: Resources) -> Supply | None:
 
     The result is None if the cluster has no nodes, or if listing the nodes is forbidden.
     """
-    offers = [
-        (resources.amounts(node["status"].get("allocatable", {})), _is_schedulable(node, resources))
-        for node in api.objects("nodes", tolerate=(403,))
-    ]
-    if not offers:
-        return None
-    amounts = np.array([amount for amount, _ in offers])  # (nodes, R)
-    schedulable = np.array([is_schedulable for _, is_schedulable in offers])  # (nodes,)
-    return Supply(amounts.sum(axis=0), amounts[schedulable].sum(axis=0))
-
-
-def _is_schedulable(node: Object, resources: Resources) -> bool:
-    """Return whether a node accepts ordinary pods, which means that it is neither cordoned nor tainted.
-
-    A ``PreferNoSchedule`` taint is ignored. So is a taint named after a configured resource, such as
-    ``nvidia.com/gpu``, because pods that request this resource can still run on the node.
-    """
-    spec = node.get("spec", {})
-    taints = [taint for taint in spec.get("taints", ()) if taint["effect"] != "PreferNoSchedule"]
-    return not spec.get("unschedulable") and all(taint["key"] in resources.names for taint in taints)
+    total, tainted = np.zeros((2, len(resources.names)))
+    out_of_service = {}
+    nodes = list(api.objects("nodes", tolerate=(403,)))
+    for node in nodes:
+        amounts = resources.amounts(node["status"].get("allocatable", {}))
+        spec = node.get("spec", {})
+        taints = {taint["key"] for taint in spec.get("taints", ()) if taint["effect"] != "PreferNoSchedule"}
+        total += amounts
+        if spec.get("unschedulable") or taints & _OUT_OF_SERVICE:
+            out_of_service[node["metadata"]["name"]] = amounts
+        elif taints - {*resources.names}:  # pods that request a device tolerate the taint named after it
+            tainted += amounts
+    return Supply(total, out_of_service, tainted) if nodes else None

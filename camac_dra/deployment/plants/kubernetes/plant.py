@@ -13,13 +13,14 @@ import threading
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.guard import Guard
-from camac_dra.deployment.plants.kubernetes import checks
+from camac_dra.deployment.plants.kubernetes import checks, lease
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Item, in_parallel
 from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.deployment.plants.kubernetes.limits import QuotaWriter, clean, wake
@@ -31,6 +32,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHE
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.threads import in_thread
 
 BARE_POD_WINDOW = 600.0  # seconds after a bare pod during which another is expected
 MIN_TURN_SECONDS = 1.5  # the Job controller needs a second to react to a namespace's turn
@@ -79,8 +81,8 @@ class KubernetesPlant(MeasuredPlant):
         self._turn_started = -math.inf
         self._snapshot_time = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
-        self._claimed: set[str] = set()  # namespaces whose quota this run has owned
-        self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that overcounted
+        self._replaceable = {"", self._writer.run}  # the runs whose quotas this one may overwrite
+        self._miscounted: dict[str, dict[str, str]] = {}  # by namespace: the usage that its quota overcounted
         self._pending: dict[str, float] = {}  # by namespace: when its quota was first seen pending
         self._woken: dict[str, float] = {}  # by path: when each waiting controller was last woken
         with contextlib.ExitStack() as on_failure:
@@ -88,14 +90,13 @@ class KubernetesPlant(MeasuredPlant):
             super().__init__(config, interval)
             on_failure.pop_all()
         constraints = self.env.constraints
-        self._capacity = Capacity(constraints.membership, self._resources.to_base_units(constraints.capacity))
         self._allowed = self._resources.to_base_units(constraints.agent_limit) * (
             1 if constraints.access is None else constraints.access
         )
         self._monitor = ExcessMonitor(
             self._api.target,
             self._resources,
-            self._capacity,
+            Capacity(constraints.membership, self._resources.to_base_units(constraints.capacity)),
             self._writer.run,
             lambda: self._snapshot.namespaces,
             self._history,
@@ -114,15 +115,22 @@ class KubernetesPlant(MeasuredPlant):
         return Measurement(
             np.array([namespace.demand for namespace in namespaces]) / scale,
             used=np.array([namespace.held for namespace in namespaces]) / scale,
+            capacity=np.vstack([self._capacity.amounts[0] / scale, self.env.constraints.capacity[1:]]),
             present=np.array([namespace.active for namespace in namespaces]),
         )
 
     def check_writable(self) -> None:
         """Check that the plant can set quotas, by sending each write request as a dry run.
 
-        Also check that the quotas would not refuse the pods of the current workloads.
+        Also check that the quotas would not refuse the pods of the current workloads, and that no running
+        `deploy` owns them. After a crash, this waits for the old run's lease to expire.
         """
+        if others := {namespace.quota.run for namespace in self._snapshot.namespaces} - self._replaceable:
+            lease.await_expiry(self._api, others)
+            self._replaceable |= others
+            self._take_snapshot()
         namespaces = [namespace for namespace in self._snapshot.namespaces if namespace.active]
+        checks.check_kueue(self._api.url, namespaces)
         in_parallel(self._writer.dry_run, namespaces)
         checks.check_requests(self._api.url, namespaces, self._resources)
         self._monitor.dry_run()
@@ -159,7 +167,12 @@ class KubernetesPlant(MeasuredPlant):
         """
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
-        return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
+        held = self._capacity.membership @ [namespace.held for namespace in self._snapshot.namespaces]
+        return replace(
+            effect,
+            limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf),
+            over_capacity=bool((held > self._capacity.amounts * ROUNDING).any()),
+        )
 
     def incidents(self) -> dict[str, int]:
         """Return how many times each kind of incident has occurred.
@@ -186,6 +199,9 @@ class KubernetesPlant(MeasuredPlant):
     def _take_snapshot(self) -> None:
         """Take a snapshot of the cluster, and log any warnings about it."""
         self._snapshot = Snapshot(self._api, self._names, self._resources)
+        amounts = self._resources.to_base_units(self.env.constraints.capacity)
+        amounts[0] = self._snapshot.usable(amounts[0])  # the first group is the whole pool
+        self._capacity = Capacity(self.env.constraints.membership, amounts)
         self._record_limits()
         now = time.monotonic()
         namespaces = self._snapshot.namespaces
@@ -233,12 +249,9 @@ class KubernetesPlant(MeasuredPlant):
             namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
 
     def _check_ownership(self, namespaces: list[Namespace]) -> None:
-        """Raise `PlantError` if a later `deploy` run has taken over a namespace's quota.
-
-        This check keeps two runs from overwriting each other's quotas.
-        """
+        """Raise `PlantError` if another `deploy` run has set a namespace's quota since this one started."""
         for namespace in namespaces:
-            if namespace.name in self._claimed and namespace.quota.run not in ("", self._writer.run):
+            if namespace.quota.run not in self._replaceable:
                 raise PlantError(
                     f"{self._api.url}: another `deploy` has taken over the namespace {namespace.name!r}. "
                     "Only one deployment may set a namespace's limits at a time"
@@ -258,7 +271,6 @@ class KubernetesPlant(MeasuredPlant):
             recount = self._needs_recount(namespace)
             if recount or (lower != before).any() or namespace.quota.run != self._writer.run:
                 self._set_or_skip(namespace, lower, recount)
-            self._claimed.add(namespace.name)
 
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
@@ -353,8 +365,8 @@ class KubernetesPlant(MeasuredPlant):
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
         """Make changes to the cluster by calling ``write(item)`` for all items in parallel.
 
-        Before the first change, this method starts a `Guard`: a separate process that removes the quotas if
-        the main process is killed. Nothing is written once `close` has been called.
+        Before the first change, this method starts to renew the lease, and starts a `Guard`: a separate
+        process that removes the quotas if this one is killed. Nothing is written after `close`.
         """
 
         def unless_closed(item: Item) -> None:
@@ -366,7 +378,9 @@ class KubernetesPlant(MeasuredPlant):
                 raise PlantError(
                     "the plant is closed, so it can no longer make changes to the Kubernetes cluster"
                 )
-            self._guard = self._guard or Guard(clean, self._api.target, self._names, self._writer.run)
+            if self._guard is None:
+                self._guard = Guard(clean, self._api.target, self._names, self._writer.run)
+                in_thread(partial(lease.keep_lease, self._api, self._names, self._writer.run, self._closed))
             in_parallel(unless_closed, items)
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
@@ -449,7 +463,7 @@ class KubernetesPlant(MeasuredPlant):
         if not namespace.quota:
             return False
         if (self._recorded_usage(namespace) > namespace.held * ROUNDING).any():
-            self._miscounted[namespace.name] = namespace.quota.versions
-            if namespace.quota.versions == seen_before:
+            self._miscounted[namespace.name] = namespace.quota.used
+            if namespace.quota.used == seen_before:
                 return True
         return self._undercounts(namespace)

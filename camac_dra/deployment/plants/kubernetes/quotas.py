@@ -22,6 +22,7 @@ NAME = "camac-dra"
 SECOND_NAME = "camac-dra-devices"
 NAMES = (NAME, SECOND_NAME)
 RUN = "camac-dra/run"  # annotation: the id of the `deploy` run that owns the quota
+RENEWED = "camac-dra/renewed"  # annotation: changes for as long as that run is alive
 RECOUNT = "camac-dra/recount"  # a dummy limit: only a change to `hard` makes Kubernetes recount
 _COMPUTE = ("requests.cpu", "requests.memory")
 _NOT_BEST_EFFORT = {"matchExpressions": [{"scopeName": "NotBestEffort", "operator": "Exists"}]}
@@ -43,13 +44,12 @@ class Quota:
 
         The id is empty if the namespace has no quota, or if no annotation names the quota's owner.
         """
-        first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
-        return first["metadata"].get("annotations", {}).get(RUN, "") if first else ""
+        return self._annotation(RUN)
 
     @property
-    def versions(self) -> set[str]:
-        """The resource versions of the namespace's managed ResourceQuotas."""
-        return {quota["metadata"]["resourceVersion"] for quota in self.objects.values()}
+    def renewed(self) -> str:
+        """The owner's last renewal of its lease on this quota, or an empty string."""
+        return self._annotation(RENEWED)
 
     @property
     def used(self) -> dict[str, str]:
@@ -78,6 +78,10 @@ class Quota:
         """
         others = {key: quota for key, quota in self.objects.items() if key != name}
         return Quota(others if written is None else {**others, name: written})
+
+    def _annotation(self, key: str) -> str:
+        first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
+        return first["metadata"].get("annotations", {}).get(key, "") if first else ""
 
     def _merged(self, part: str, key: str) -> dict[str, str]:
         entries = (quota.get(part, {}).get(key, {}) for quota in self.objects.values())

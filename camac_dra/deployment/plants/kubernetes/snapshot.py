@@ -8,7 +8,7 @@ Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 from __future__ import annotations
 
 import math
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
@@ -37,6 +37,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import (
 
 WOKEN = "camac-dra/woken"  # annotation on controllers, see `limits.wake`
 EVICT = "camac-dra/evict"  # label on namespaces: "false" opts out of `eviction`
+_KUEUE = "kueue.x-k8s.io/queue-name"  # label on the controllers and pods that Kueue admits
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +116,7 @@ class Snapshot:
         self._sizes: dict[str, np.ndarray] = {}  # (R,) pod size by the uid of its controller
         self._complete: set[str] = set()  # controllers whose pods have all requests, perhaps from a webhook
         self._active_controllers: list[tuple[Namespace, str, Object]] = []
+        self._held_by_node = defaultdict[str, np.ndarray](zeros)  # (R,) by the namespaces' pods
         rules = [self._read_namespaces, self._read_quotas, self._read_limit_ranges]
         work = [self._read_pods, self._read_nodes]  # second: a pod's blind spots depend on the rules
         work += [partial(self._read_controllers, kind) for kind in CONTROLLERS.values()]
@@ -128,9 +130,23 @@ class Snapshot:
         for namespace in self.namespaces:
             namespace.waiting.sort(key=lambda pods: (pods.since, pods.controller))
 
+    def usable(self, capacity: np.ndarray) -> np.ndarray:
+        """Return the part of a ``capacity`` (R,) that is not lost to cordoned or unready nodes.
+
+        Pods that remain on such nodes keep their share. A capacity above the nodes' total stays above it,
+        since an autoscaler adds nodes only for pods that the quotas have admitted.
+        """
+        if self.supply is None:
+            return capacity
+        nodes = self.supply.out_of_service
+        lost = sum((amounts - self._held_by_node[name]).clip(0.0) for name, amounts in nodes.items())
+        return np.minimum(capacity, np.maximum(capacity, self.supply.total) - lost)
+
     def _agent_objects(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
         for item in self._api.objects(kind):
             if (namespace := self._by_name.get(item["metadata"]["namespace"])) is not None:
+                if _KUEUE in item["metadata"].get("labels", {}):
+                    namespace.has_kueue = True
                 yield namespace, item
 
     def _read_namespaces(self) -> None:
@@ -152,6 +168,7 @@ class Snapshot:
             namespace.largest = np.maximum(namespace.largest, size)
             if is_charged(pod):
                 namespace.held += size
+                self._held_by_node[pod["spec"].get("nodeName", "")] += size
             if is_charged(pod) and "deletionTimestamp" not in pod["metadata"]:
                 self._check_pod(namespace, pod)
                 if owner is not None:
@@ -193,8 +210,6 @@ class Snapshot:
     def _read_controllers(self, kind: str) -> None:
         for namespace, controller in self._agent_objects(kind):
             namespace.has_controllers = True
-            if "kueue.x-k8s.io/queue-name" in controller["metadata"].get("labels", {}):
-                namespace.has_kueue = True
             if wanted_pods(kind, controller):
                 self._active_controllers.append((namespace, kind, controller))
 
