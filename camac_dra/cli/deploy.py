@@ -36,7 +36,6 @@ from camac_dra.utils.file_handler import StrPath, atomic_write_bytes, is_stream,
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
-    from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.models.run_status import TrainingStatus
     from camac_dra.utils.reporting.progress import Display
@@ -265,10 +264,12 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     """
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, refuse_allocation_options
+    from camac_dra.deployment.runtime.loop import Options
 
     chaos = ChaosSpec.parse(args.chaos)
-    names = ("agents_per_actor", "quorum", "interval", "shadow")
-    options = runtime_options(**{name: getattr(args, name) for name in names}, chaos=chaos)
+    options = Options(
+        args.agents_per_actor, args.quorum, interval=args.interval, shadow=args.shadow, chaos=chaos
+    )
     settings = dict(overrides)
     learning_rate = None
     if args.learn and "model.learning_rate" in settings:
@@ -305,16 +306,6 @@ def _with_files(args: argparse.Namespace, overrides: dict[str, Any], config: Con
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
     return config
-
-
-def runtime_options(**values: Any) -> Options:
-    """Return a deployment's `Options`. An error names the command-line option."""
-    from camac_dra.deployment.runtime.deployment import Options
-
-    try:
-        return Options(**values)
-    except ConfigurationError as error:  # the message starts with the option's name
-        raise ConfigurationError(f"--{error}") from None
 
 
 def save_schedule(schedule: Schedule, policy: str, path: StrPath) -> None:

@@ -130,9 +130,9 @@ def deployment_request(args: argparse.Namespace) -> Request | None:
             )
         return None
     from camac_dra.deployment.runtime.deploy import Request
+    from camac_dra.deployment.runtime.loop import Options
 
-    options = deploy.runtime_options(agents_per_actor=args.agents_per_actor)
-    return Request(None, options=options, address=cluster_address(args))
+    return Request(None, options=Options(args.agents_per_actor), address=cluster_address(args))
 
 
 def show_results(experiment: Experiment, comparison: ComparisonResult, deployed: Deployed | None) -> None:

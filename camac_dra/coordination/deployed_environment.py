@@ -56,7 +56,7 @@ class DeployedEnvironment(Environment):
         _refuse_topology_change()
 
     def __getattr__(self, name: str) -> NoReturn:
-        if name in ("core", "resources", "episode_measures", "_index", "_last_result"):
+        if name in ("core", "resources", "episode_measures", "_as_built", "_index", "_last_result"):
             raise AgentError(
                 "env: the plant runs in another process, so a deployed agent cannot read or step it. Use "
                 "the observation, and env.config for the settings"

@@ -63,18 +63,18 @@ def test_agents_of_a_failing_policy_get_their_fair_share(agent, actions, cause, 
             grants = deployment.step().grants
             np.testing.assert_allclose(grants, np.minimum(state.askable, state.fair_share))
             assert deployment.last_decided.sources.tolist() == ["error"] * 4
-    assert cause in str(deployment.agent_failure)
+    assert cause in str(deployment.failure)
     assert (len(caplog.messages), caplog.text.count("Traceback")) == (1, tracebacks)
 
 
 def test_one_error_fails_the_deployment_although_the_agents_recover():
     with local_deployment(None, make_config(), ConstantPolicy(), 2) as deployment:
         deployment.run(2)
-        assert deployment.agent_failure is None
+        assert deployment.failure is None
         for deployment.fleet.hosts[0]._policy.fail_after in (0, None):
             deployment.step()
         assert deployment.summary().fallbacks == {"error": 2}
-    assert "the weights are missing" in str(deployment.agent_failure)
+    assert "the weights are missing" in str(deployment.failure)
 
 
 def test_talking_agents_go_on_without_a_process_that_fails():
@@ -83,17 +83,17 @@ def test_talking_agents_go_on_without_a_process_that_fails():
         deployment.fleet.hosts[0]._decider = None
         deployment.run(2)
         assert deployment.last_decided.sources.tolist() == ["error", "error", "agents", "agents"]
-    assert "AttributeError" in str(deployment.agent_failure)
+    assert "AttributeError" in str(deployment.failure)
 
 
 def test_a_deployment_fails_if_every_answer_is_late():
     with local_deployment(None, make_config(), ConstantPolicy(), 4) as deployment:
         deployment.fleet.slow.add(0)
         deployment.step()
-        assert "because its answer was late" in str(deployment.agent_failure)
+        assert "because its answer was late" in str(deployment.failure)
         deployment.fleet.slow.clear()
         deployment.step()
-        assert deployment.agent_failure is None
+        assert deployment.failure is None
 
 
 @pytest.mark.slow

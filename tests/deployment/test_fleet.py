@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import closing
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
@@ -57,8 +58,8 @@ def fake_ray(monkeypatch: pytest.MonkeyPatch) -> FakeRay:
     return FakeRay(monkeypatch)
 
 
-def make_fleet() -> module.Fleet:
-    return module.Fleet([None], None, HANG_TIMEOUT, START_TIMEOUT)  # type: ignore[list-item, arg-type]
+def make_fleet() -> closing[module.Fleet]:
+    return closing(module.Fleet([None], None, HANG_TIMEOUT, START_TIMEOUT))  # type: ignore[list-item, arg-type]
 
 
 @pytest.mark.usefixtures("ray_cluster")  # the fleet checks that the head node answers

@@ -79,10 +79,13 @@ def rows(path):
     return list(csv.reader(path.read_text().splitlines()))
 
 
+def log(folder, record):
+    ledger.log_rows(folder / ledger.FILE, ledger.COLUMNS, record.rows(AGENTS, ["gpu"]))
+
+
 def test_log_has_one_row_per_agent_and_escapes_formulas(tmp_path):
-    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
-    log.add(entry([3.0, None, 2.0], step=7))
-    assert [row[1:] for row in rows(log.path)] == [
+    log(tmp_path, entry([3.0, None, 2.0], step=7))
+    assert [row[1:] for row in rows(tmp_path / ledger.FILE)] == [
         [
             "step",
             "agent",
@@ -104,9 +107,8 @@ def test_log_has_one_row_per_agent_and_escapes_formulas(tmp_path):
 
 def test_log_rotation_keeps_only_the_newest_files(tmp_path, monkeypatch):
     monkeypatch.setattr(ledger, "MAX_FILE_BYTES", 1)
-    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
     for step in range(20):
-        log.add(entry([1.0] * 3, step=step))
+        log(tmp_path, entry([1.0] * 3, step=step))
     steps = {path.name: int(rows(path)[1][1]) for path in tmp_path.iterdir()}
     assert steps == {"decisions.csv": 19} | {f"decisions.{n}.csv": 19 - n for n in range(1, 8)}
 
@@ -117,13 +119,12 @@ def test_full_disk_leaves_no_partial_row(tmp_path, monkeypatch):
             super().write(data[:10])
             raise OSError(errno.ENOSPC, "No space left on device")
 
-    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
-    log.add(entry([1.0] * 3))
-    before = log.path.read_bytes()
+    log(tmp_path, entry([1.0] * 3))
+    before = (tmp_path / ledger.FILE).read_bytes()
     with monkeypatch.context() as patch, pytest.raises(OutputError, match="the disk is full"):
         patch.setattr(Path, "open", lambda path, mode, buffering: Full(path, mode))
-        log.add(entry([1.0] * 3))
-    assert log.path.read_bytes() == before
+        log(tmp_path, entry([1.0] * 3))
+    assert (tmp_path / ledger.FILE).read_bytes() == before
 
 
 def with_deadlines(decision, on_time, late):

@@ -258,7 +258,7 @@ def test_the_baseline_acts_for_an_agent_whose_action_is_not_finite(tmp_path):
         deployment.run(3)
     rows = {(row["agent"], row["decided_by"], row["fallback"]) for row in read_log(tmp_path)}
     assert {row for row in rows if row[1] != "agents"} == {("a", "error", "counting")}
-    assert "actions must be finite" in str(deployment.agent_failure)
+    assert "actions must be finite" in str(deployment.failure)
 
 
 def test_a_baseline_of_vmas_returns_batches(tmp_path):

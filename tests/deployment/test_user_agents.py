@@ -218,7 +218,7 @@ def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol,
             assert decision.sources.tolist() == ["agents", "error", "error", "error"]
             assert not decision.requests[0].any()
             np.testing.assert_allclose(decision.requests[1:], np.minimum(state.askable, state.fair_share)[1:])
-        assert "no plan for agent_1" in str(deployment.agent_failure)
+        assert "no plan for agent_1" in str(deployment.failure)
         ((problem_text, count),) = deployment.problems.items()
         assert count == 15 == deployment.summary().fallbacks["error"]
     assert problem_text.startswith("KeyError: 'no plan for agent_1' (")
@@ -253,8 +253,8 @@ def test_agent_that_never_decides_is_an_error_with_a_reason(act, message):
     with local_deployment(failing, make_config(), per_actor=4) as deployment:
         deployment.run(2)
         (reason,) = deployment.problems
-        assert isinstance(deployment.agent_failure, AgentError)
-        assert reason in str(deployment.agent_failure)
+        assert isinstance(deployment.failure, AgentError)
+        assert reason in str(deployment.failure)
     assert message in reason
 
 

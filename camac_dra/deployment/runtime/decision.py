@@ -104,15 +104,9 @@ def merge_answers(
 ) -> Decision:
     """Merge the processes' answers into requests for all agents, with fallbacks for unusable answers.
 
-    An agent without a usable answer "falls back": its fair share is requested on its behalf. The team or
-    machine that the agent represents is still running, so it still needs resources. An agent falls back in
-    these cases:
-
-    - Its process is dead, or its policy has raised an error.
-    - Its answer is missing, is more than one step old, has the wrong shape or is not finite.
-    - Its observation is not finite.
-    - It is a user's agent whose code failed. It still counts towards the quorum.
-    - The fraction of present agents that answered is below ``quorum``. In this case all agents fall back.
+    An agent without a usable answer "falls back" for one of the `FALLBACKS`: its fair share is requested on
+    its behalf, since the team or machine that it represents is still running. An answer to the previous step
+    is usable. A user's agent whose code failed still counts towards the ``quorum``, below which all do.
 
     Agents that fall back took no part in the agreement protocol, so the requests may exceed the capacity.
     All requests are therefore scaled to fit if any agent fell back or the protocol did not converge.

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack, closing
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
+from typing import Any, TypeVar
 
 import numpy as np
 import ray
@@ -20,6 +21,7 @@ from camac_dra.deployment.learning.store import LEARNED, LearningStore
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.host import BatchPolicy
+from camac_dra.deployment.runtime.loop import DecisionLoop
 from camac_dra.deployment.runtime.report import Deployed, LearningResult
 from camac_dra.deployment.runtime.reporter import Reporter, omitted_tags
 from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
@@ -61,6 +63,9 @@ from camac_dra.utils.reporting.progress import EventWriter, StopRequest
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 from camac_dra.utils.schema.observations import observer_spec
+
+Loop = TypeVar("Loop", bound=DecisionLoop[Any])
+Result = TypeVar("Result", bound=Deployed)
 
 _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
     "--policy": "only trained agents are deployed. The first of environment.baselines is their fallback",
@@ -121,6 +126,81 @@ class Request:
             raise ConfigurationError("--action_mode: applies only to the trained agents of a --checkpoint")
 
 
+class Session(ExitStack):
+    """The start-up, run and shutdown that all deployments share. Enter it, then call its methods in order.
+
+    Attributes:
+        failures: the errors of the run and of the shutdown. The first becomes the result's ``failure``.
+        folder: the log folder, once `prepare` has created it.
+    """
+
+    def __init__(self, config: Config, request: Request, say: Callable[[str], None]) -> None:
+        super().__init__()
+        self._config = config
+        self._request = request
+        self._say = say
+        self.failures: list[CamacError] = []
+        self.folder: Path | None = None
+
+    def join_cluster(self) -> None:
+        """Connect to the request's cluster, if any, and lock the plant before another deployment opens it."""
+        request = self._request
+        if request.address is not None:
+            code = [] if request.agent is None else [agent_path(request.agent)]
+            self.enter_context(
+                ray_session(1, request.address, configs=[self._config], code=code, say=self._say)
+            )
+            if request.plant and not request.options.shadow:
+                self.callback(ray.kill, _lock_plant(request.plant))
+
+    def prepare(self, plant: object) -> None:
+        """Describe the plant, start Ray, and only then create the folder, so that a refusal leaves none."""
+        request = self._request
+        self._say(
+            describe_plant(plant, request.plant, request.options.interval, shadow=request.options.shadow)
+        )
+        self.enter_context(
+            ray_session(0 if request.rule else 1, check_memory=self._config.training.check_memory)
+        )
+        self.folder = None if request.log_dir is None else writable_directory(request.log_dir)
+
+    def start(
+        self,
+        make_loop: Callable[..., Loop],
+        steps: int | None,
+        learning: LearningStore | None = None,
+        omitted: tuple[str, ...] = (),
+    ) -> Loop:
+        """Start a loop of at most ``steps`` decisions. TensorBoard gets none of the ``omitted`` tags."""
+        writer = None if self.folder is None else self.enter_context(closing(EventWriter(self.folder)))
+        self._steps = steps
+        self._report = Reporter(self._say, steps, learning, writer, omitted)
+        loop = make_loop(
+            self._request.options, report=self._report, say=self._say, folder=self.folder, learning=learning
+        )
+        self._loop = self.enter_context(loop)
+        return loop
+
+    def run(self, is_done: Callable[[], object], goal: str | None) -> None:
+        """Decide until ``is_done()``, the last step or a signal. The user is told the ``goal``, if any."""
+        steps = self._steps
+        self._stop = self.enter_context(StopRequest(lambda: self._say("Stopping after this decision")))
+        self._say(f"Making {goal}" if goal else f"Making {steps} decision{'s' * (steps != 1)}")
+        try:
+            self._loop.run(steps or sys.maxsize, lambda: bool(self._stop or is_done()))
+        except (PlantError, FleetError) as error:
+            self.failures.append(error)
+        self._summary = self._loop.summary()
+
+    def result(self, kind: type[Result], **fields: Any) -> Result:
+        """Return the result, with further ``fields``. Call it after the shutdown, whose errors count too."""
+        failure = next(iter(self.failures), self._loop.failure)
+        signal, simulated = self._stop.signal_number, self._request.plant is None
+        return kind(
+            self._summary, signal, self._loop.problems, failure, self._report.figures, simulated, **fields
+        )
+
+
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
     """Start the bus and the agents, run the decision loop, shut down and return the result.
 
@@ -137,60 +217,48 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         return _deploy_third_party(config, request, say)
     _check_simulated_shop(config, request)
     start = _deployment_class(request)
-    policy = _load_policy(config, request)
-    for note in action_mode_notes(getattr(policy, "action_mode", None)):
-        say(note)
+    policy = _load_policy(config, request, say)
     task = task_for(config)
     if (scope := task.describe_deployment()) is not None:
         say(scope)
     held_out = config.environment.held_out()
     notes = dynamics_class(held_out).data_notes(held_out)  # now, since the file may change during the run
-    failures: list[CamacError] = []
-    with ExitStack() as stack:
-        plant = _connect(config, request, policy, stack, failures, say)
-        steps = request.steps or _episode_steps(config, plant)
-        # Created after validation, so that a rejected deployment leaves no files behind.
-        folder = None if request.log_dir is None else writable_directory(request.log_dir)
-        learning = None
+    options = request.options
+    learning = None
+    grants: list[np.ndarray] = []
+    with Session(config, request, say) as session:
+        session.join_cluster()
+        problem = _deployed_problem(config)
+        plant = open_plant(
+            request.plant,
+            problem,
+            _get_seed(config, request),
+            options.interval,
+            shadow=options.shadow,
+            price_file=request.price_file,
+            reads_price=not isinstance(policy, Heuristic) or type(policy) in PRICE_HEURISTICS.values(),
+            evict=request.evict,
+        )
+        session.callback(close_plant, plant, session.failures)
+        session.prepare(plant)
         if request.learn:
             learning = _open_store(config, request, policy, plant, say)
-            stack.callback(_close_store, learning, failures)
-        if folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
-            _keep_history(plant, request, folder)
-        omitted = omitted_tags(task.curves(), shadow=request.options.shadow)
-        report = Reporter(say, steps, learning, _open_events(folder, stack), omitted)
-        deployment = start(
-            plant,
-            policy,
-            config.coordination,
-            request.options,
-            report=report,
-            say=say,
-            folder=folder,
-            learning=learning,
+            session.callback(_close_store, learning, session.failures)
+        if session.folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
+            _keep_history(plant, request, session.folder)
+        ends_with_shop = request.steps is None and plant.env.dynamics.makes_schedules
+        steps = None if ends_with_shop else request.steps or problem.max_episode_length
+        omitted = omitted_tags(task.curves(), shadow=options.shadow)
+        deployment = session.start(
+            partial(start, plant, policy, config.coordination), steps, learning, omitted
         )
-        stack.enter_context(deployment)
-        stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
-        grants: list[np.ndarray] = []
         if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
-        try:
-            _make_decisions(deployment, steps, stop, say)
-        except (PlantError, FleetError) as error:
-            failures.append(error)
-        summary = deployment.summary()
-    return Deployed(
-        summary,
-        stop.signal_number,
-        deployment.problems,
-        failure=next(iter(failures), deployment.agent_failure),
-        figures=report.figures,
-        simulated=request.plant is None,
-        learned=None if learning is None else _learning_result(learning),
-        grants=grants,
-        schedule=next(iter(plant.env.schedules), None),
-        data_notes=notes,
-    )
+        goal = "decisions until the shop is done" if ends_with_shop else None
+        session.run(lambda: ends_with_shop and plant.env.schedules, goal)
+    learned = None if learning is None else _learning_result(learning)
+    schedule = next(iter(plant.env.schedules), None)
+    return session.result(Deployed, learned=learned, grants=grants, schedule=schedule, data_notes=notes)
 
 
 @preserved_global_generators()  # a simulator's episodes seed them
@@ -208,42 +276,23 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     refuse_allocation_options(name for name, is_given in given.items() if is_given)
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
-    failure: CamacError | None = None
-    with ExitStack() as stack:
-        join_cluster(config, request, stack, say)
+    with Session(config, request, say) as session:
+        session.join_cluster()
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
-        stack.callback(plant.close)
-        policy = load_agents(config, request, problem, plant.env, is_real=request.plant is not None)
-        for note in action_mode_notes(policy.action_mode):
-            say(note)
-        say(describe_plant(plant, request.plant, options.interval, shadow=False))
+        session.callback(plant.close)
+        policy = load_agents(config, request, problem, say, plant.env)
+        session.prepare(plant)
         say(f"The fallback for dead, late or failing agents: {plant.baseline_name or DEFAULT_ACTION}")
-        stack.enter_context(ray_session(1, check_memory=config.training.check_memory))
-        folder = None if request.log_dir is None else writable_directory(request.log_dir)
-        report = Reporter(say, steps, None, _open_events(folder, stack))
-        deployment = stack.enter_context(
-            ThirdPartyDeployment(
-                plant, policy, config.coordination, options, report=report, say=say, folder=folder
-            )
-        )
-        stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
-        say(f"Making {'at most ' * (request.steps is None)}{steps} decision{'s' * (steps > 1)}")
-        try:
-            deployment.run(steps, lambda: bool(stop or (request.steps is None and deployment.episodes)))
-        except (PlantError, FleetError) as error:
-            failure = error
-        summary = deployment.summary()
-    failure = failure or deployment.agent_failure
-    simulated = request.plant is None
+        deployment = session.start(partial(ThirdPartyDeployment, plant, policy, config.coordination), steps)
+        goal = None if request.steps else f"at most {steps} decision{'s' * (steps > 1)}"
+        session.run(lambda: request.steps is None and deployment.episodes, goal)
+    deployed = session.result(ThirdPartyDeployed)
+    episodes = deployed.summary.episodes
+    probe = deployed.simulated and deployed.finished
     cut_off = find_cut_off(
-        ForeignFactory.of(problem),
-        len(cut_off_shares(summary.episodes)),
-        len(summary.episodes),
-        probe=simulated and failure is None and not stop,
+        ForeignFactory.of(problem), len(cut_off_shares(episodes)), len(episodes), probe=probe
     )
-    return ThirdPartyDeployed(
-        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated, cut_off=cut_off
-    )
+    return replace(deployed, cut_off=cut_off)
 
 
 def refuse_allocation_options(given: Iterable[str]) -> None:
@@ -255,32 +304,12 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             )
 
 
-def _open_events(folder: Path | None, stack: ExitStack) -> EventWriter | None:
-    return None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-
-
 def _deployment_class(request: Request) -> Callable[..., Deployment]:
     if request.agent is None:
         return Deployment
     return partial(
         UserAgentDeployment, load_agent_class(request.agent, has_model=request.checkpoint is not None)
     )
-
-
-def _episode_steps(config: Config, plant: Plant) -> int | None:
-    """Return the decisions of one episode, or None for a shop, where they depend on the bids."""
-    return None if plant.env.dynamics.makes_schedules else _deployed_problem(config).max_episode_length
-
-
-def _make_decisions(
-    deployment: Deployment, steps: int | None, stop: StopRequest, say: Callable[[str], None]
-) -> None:
-    if steps is None:
-        say("Making decisions until the shop is done")
-        deployment.run(sys.maxsize, lambda: bool(stop or deployment.plant.env.schedules))
-    else:
-        say(f"Making {steps} decision{'s' * (steps > 1)}")
-        deployment.run(steps, lambda: bool(stop))
 
 
 def _learning_result(store: LearningStore) -> LearningResult:
@@ -309,44 +338,6 @@ def _check_simulated_shop(config: Config, request: Request) -> None:
         )
 
 
-def _connect(
-    config: Config,
-    request: Request,
-    policy: BatchPolicy | Heuristic,
-    stack: ExitStack,
-    failures: list[CamacError],
-    say: Callable[[str], None],
-) -> Plant:
-    """Open the plant and the Ray session, and register their cleanup on ``stack``.
-
-    Any error from closing the plant is appended to ``failures``.
-    """
-    options = request.options
-    join_cluster(config, request, stack, say)
-    plant = open_plant(
-        request.plant,
-        _deployed_problem(config),
-        _get_seed(config, request),
-        options.interval,
-        shadow=options.shadow,
-        price_file=request.price_file,
-        reads_price=not isinstance(policy, Heuristic) or type(policy) in PRICE_HEURISTICS.values(),
-        evict=request.evict,
-    )
-    stack.callback(close_plant, plant, failures)
-    say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
-    stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
-    return plant
-
-
-def join_cluster(config: Config, request: Request, stack: ExitStack, say: Callable[[str], None]) -> None:
-    """Connect to the request's cluster, if any, and lock the plant before a second deployment touches it."""
-    if request.address is not None:
-        code = [] if request.agent is None else [agent_path(request.agent)]
-        stack.enter_context(ray_session(1, request.address, configs=[config], code=code, say=say))
-        stack.enter_context(_plant_lock(None if request.options.shadow else request.plant))
-
-
 def _get_seed(config: Config, request: Request) -> int:
     return config.training.evaluation_seed if request.seed is None else request.seed
 
@@ -363,7 +354,7 @@ def _is_trial(config: Config, request: Request) -> bool:
     return request.learn and simulated and priced and request.steps in (None, length)
 
 
-def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
+def _load_policy(config: Config, request: Request, say: Callable[[str], None]) -> BatchPolicy | Heuristic:
     """Return the policy to deploy, which is either a baseline rule or a trained policy from a checkpoint.
 
     Raise `CapabilityError` if ``--learn`` was given but the trained policy cannot learn online.
@@ -372,7 +363,7 @@ def _load_policy(config: Config, request: Request) -> BatchPolicy | Heuristic:
         return NoPolicy()
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
-    policy = load_agents(config, request, _deployed_problem(config), is_real=request.plant is not None)
+    policy = load_agents(config, request, _deployed_problem(config), say)
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type
@@ -393,22 +384,24 @@ def load_agents(
     config: Config,
     request: Request,
     problem: EnvironmentConfig,
+    say: Callable[[str], None],
     env: ThirdPartyEnvironment | None = None,
-    *,
-    is_real: bool,
 ) -> JointPolicy:
     """Load the request's checkpoint for ``problem``, with its action mode and seed.
 
     Raises:
-        CheckpointError: untrained agents, or those of a diverged run, would control a plant that ``is_real``.
+        CheckpointError: untrained agents, or those of a diverged run, would control a real plant.
     """
     assert request.checkpoint is not None
     policy = load_policy_for(request.checkpoint, problem, trust=request.trust or config, env=env)
-    if is_real and not request.options.shadow and (reason := describe_unfit(policy, request.checkpoint)):
+    controls_plant = request.plant is not None and not request.options.shadow
+    if controls_plant and (reason := describe_unfit(policy, request.checkpoint)):
         trial = "add --shadow" if env is None else "omit --plant"
         raise CheckpointError(f"--checkpoint: must not control a real plant, because {reason}, or {trial}")
     policy.action_mode = request.action_mode or policy.action_mode
     policy.seed(_get_seed(config, request))
+    for note in action_mode_notes(policy.action_mode):
+        say(note)
     return policy
 
 
@@ -457,15 +450,8 @@ def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
         failures.append(OutputError(f"the latest online learning state could not be saved: {error}"))
 
 
-@contextmanager
-def _plant_lock(plant: str | None) -> Iterator[None]:
-    """Hold a cluster-wide lock, so that no other deployment writes to the plant.
-
-    The lock is a named Ray actor, which dies when this process exits.
-    """
-    if plant is None:
-        yield
-        return
+def _lock_plant(plant: str) -> Any:
+    """Return a cluster-wide lock on a plant: a named Ray actor, which also dies when this process exits."""
 
     class Owner:
         pass
@@ -473,13 +459,9 @@ def _plant_lock(plant: str | None) -> Iterator[None]:
     name = f"plant {hashlib.sha256(plant.encode()).hexdigest()[:16]}"  # its address may hold a secret
     try:
         named = ray.remote(**pinned_actor_options())(Owner)
-        owner = named.options(name=name, namespace="camac-dra").remote()
+        return named.options(name=name, namespace="camac-dra").remote()
     except ValueError:
         raise ConfigurationError(
             "--plant: another deployment on this Ray cluster is already writing to the same plant. "
             "Stop that deployment, or add --shadow to run without writing"
         ) from None
-    try:
-        yield
-    finally:
-        ray.kill(owner)

@@ -10,7 +10,6 @@ import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
 from pkgutil import resolve_name
 from typing import Any
 
@@ -23,8 +22,8 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, merge_answers
 from camac_dra.deployment.runtime.host import BatchPolicy, Host
-from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, shortfalls_for
-from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
+from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionMetrics, DecisionRecord, shortfalls_for
+from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result
 from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
@@ -77,25 +76,21 @@ class Deployment(DecisionLoop[Summary]):
         on_effect: a callback that is called after every decision with the plant's response (an `Effect`).
     """
 
+    log_columns = COLUMNS
+
     def __init__(
         self,
         plant: Plant,
         policy: BatchPolicy | Heuristic,
         coordination: CoordinationConfig,
         options: Options | None = None,
-        *,
-        report: Report | None = None,
-        say: Callable[[str], None] = lambda text: None,
-        folder: Path | None = None,
-        learning: LearningStore | None = None,
+        **outputs: Any,
     ) -> None:
         """Start the message bus and the agent processes.
 
         If the policy is a heuristic, it runs in this process, and no bus or agent process is started.
 
-        ``say`` is a callback for status messages about started, lost and recovered processes. A `DecisionLog`
-        is written to ``folder``. If a ``learning`` store is given, the agents keep learning and report their
-        progress to the store.
+        The ``outputs`` are the keywords ``report``, ``say``, ``folder`` and ``learning`` of `DecisionLoop`.
 
         Raises:
             FleetError: the agent processes fail to start.
@@ -129,7 +124,7 @@ class Deployment(DecisionLoop[Summary]):
             _log.warning("--quorum: has no effect in a shop, where a rule decides auctions that lack a bid")
         _warn_of_many_neighbours(env)
         host = self._host_class()
-        super().__init__(names, hosted, host, env.config, coordination, options, report, say, learning)
+        super().__init__(names, hosted, host, env.config, coordination, options, **outputs)
         if self._reads_own_rows(hosted):
             self._cleanup.enter_context(env.own_rows_only())
         self._plant_thread = PlantThread()
@@ -140,7 +135,6 @@ class Deployment(DecisionLoop[Summary]):
         self._metrics = DecisionMetrics(names, env.resource_ids) if ray.is_initialized() else None
         if self._metrics is not None:
             self._cleanup.callback(self._metrics.close)
-        self._log = None if folder is None else DecisionLog(folder, names, env.resource_ids)
         self.last_decided: Decision | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
 
@@ -161,7 +155,7 @@ class Deployment(DecisionLoop[Summary]):
             FleetError: the constructor of a replacement for an agent process has raised.
         """
         try:
-            self._run(decisions, stop)
+            super().run(decisions, stop)
         except (PlantError, FleetError):
             self._collect_learning()
             raise
@@ -229,9 +223,7 @@ class Deployment(DecisionLoop[Summary]):
             self._shortfalls.add(record)
         if self._metrics is not None:
             self._metrics.add(record)
-        if self._log is not None:
-            with self._suppress_output_errors():
-                self._log.add(record)
+        self._write_log(record.rows(self._agents, self.plant.env.resource_ids))
 
     @property
     def problems(self) -> dict[str, int]:

@@ -51,7 +51,7 @@ class Fleet:
     most one pending call, so a busy process is sent no new call. A dead, unreachable or hung process is
     replaced, on another node if possible. If the constructor of a replacement raises, so does `supervise`.
 
-    Calling `close` or leaving the ``with`` block stops all actors. Not thread-safe.
+    Calling `close` stops all actors. Not thread-safe.
 
     Attributes:
         deaths: number of processes that had to be replaced.
@@ -269,12 +269,6 @@ class Fleet:
             if process.actor is not None:
                 with contextlib.suppress(RayError):
                     ray.kill(process.actor)
-
-    def __enter__(self) -> Fleet:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
 
     def _start(self, index: int) -> None:
         process = self._processes[index]

@@ -9,9 +9,10 @@ import csv
 import io
 import math
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
+from itertools import product
 from pathlib import Path
 
 import numpy as np
@@ -83,6 +84,19 @@ class DecisionRecord:
         for row, amounts in zip(table, columns, strict=True):
             row[:] = np.nan if amounts is None else amounts
         return table
+
+    def rows(self, agents: Sequence[str], resources: Sequence[str]) -> Iterator[tuple[object, ...]]:
+        """Yield the log's `COLUMNS` for each agent and resource."""
+        now = self.time.isoformat(timespec="milliseconds")
+        *amounts, prices = (
+            [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
+            for column in self.columns()
+        )
+        labels = product(map(escape_csv_cell, agents), map(escape_csv_cell, resources))
+        sources = self.decision.sources.repeat(len(resources)).tolist()
+        seconds = f"{self.seconds:.4f}"
+        for names, *rest in zip(labels, *amounts, sources, prices, strict=True):
+            yield now, self.state.step, *names, *rest, seconds
 
 
 @dataclass(frozen=True)
@@ -261,36 +275,6 @@ def _explain_fallback(source: str) -> str:
     return f"it fell back to its fair share, since {FALLBACKS[source]}"
 
 
-class DecisionLog:
-    """Appends a row per decision, agent and resource to ``decisions.csv`` in a folder.
-
-    The newest ``MAX_ROTATED_FILES + 1`` files are kept. Writes are unbuffered, but not synced.
-    """
-
-    def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
-        self.path = folder / FILE
-        self._cells = [
-            (escape_csv_cell(agent), escape_csv_cell(resource)) for agent in agents for resource in resources
-        ]
-
-    def add(self, record: DecisionRecord) -> None:
-        """Append a decision's rows. On failure, remove any partial rows and raise `OutputError`."""
-        now = record.time.isoformat(timespec="milliseconds")
-        *amounts, prices = (
-            [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
-            for column in record.columns()
-        )
-        sources = record.decision.sources.repeat(record.grants.shape[1]).tolist()
-        seconds = f"{record.seconds:.4f}"
-        text = io.StringIO()
-        csv.writer(text, lineterminator="\n").writerows(
-            (now, record.state.step, *labels, *rest, seconds)
-            for labels, *rest in zip(self._cells, *amounts, sources, prices, strict=True)
-        )
-        with output_errors(self.path):
-            append_rows(self.path, COLUMNS, text.getvalue())
-
-
 class RuntimeMetrics:
     """Exports latencies and fallbacks as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``."""
 
@@ -343,6 +327,14 @@ class DecisionMetrics(RuntimeMetrics):
 def _as_tags(names: Sequence[str]) -> list[str]:
     """Escape the characters outside ASCII, which Ray refuses in the tags of a metric."""
     return [name.encode("ascii", "backslashreplace").decode() for name in names]
+
+
+def log_rows(path: Path, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:
+    """Append all rows to a rotating CSV log, or none and raise `OutputError`. Writes are not synced."""
+    text = io.StringIO()
+    csv.writer(text, lineterminator="\n").writerows(rows)
+    with output_errors(path):
+        append_rows(path, columns, text.getvalue())
 
 
 def append_rows(path: Path, columns: Sequence[str], rows: str) -> None:

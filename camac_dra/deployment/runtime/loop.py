@@ -7,9 +7,10 @@ import logging
 import math
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Generic, Self, TypeVar
+from pathlib import Path
+from typing import Any, ClassVar, Generic, Self, TypeVar
 
 import numpy as np
 
@@ -19,9 +20,10 @@ from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
 from camac_dra.deployment.runtime.decision import AGENTS, FALLBACKS, OUTDATED, AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
+from camac_dra.deployment.runtime.ledger import FILE, log_rows
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
-from camac_dra.utils.errors import AgentError, ConfigurationError, OutputError, PlantError
+from camac_dra.utils.errors import AgentError, CamacError, ConfigurationError, OutputError, PlantError
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
@@ -52,14 +54,14 @@ class Options:
         """Raise `ConfigurationError` if an option is out of range."""
         for name, value, is_valid, rule in (
             (
-                "agents_per_actor",
+                "--agents_per_actor",
                 self.agents_per_actor,
                 self.agents_per_actor is None or self.agents_per_actor >= 1,
                 "at least 1",
             ),
-            ("quorum", self.quorum, 0.0 <= self.quorum <= 1.0, "from 0 to 1"),
+            ("--quorum", self.quorum, 0.0 <= self.quorum <= 1.0, "from 0 to 1"),
             (
-                "interval",
+                "--interval",
                 self.interval,
                 0.0 <= self.interval < math.inf,
                 "a finite number of seconds of at least 0",
@@ -79,6 +81,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         bus: the agents' message bus.
     """
 
+    log_columns: ClassVar[Sequence[str]]
+
     def __init__(
         self,
         agents: Sequence[str],
@@ -87,11 +91,16 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         environment: EnvironmentConfig,
         coordination: CoordinationConfig,
         options: Options,
-        report: Report | None,
-        say: Callable[[str], None],
+        *,
+        report: Report | None = None,
+        say: Callable[[str], None] = lambda text: None,
+        folder: Path | None = None,
         learning: LearningStore | None = None,
     ) -> None:
         """Start the bus, and processes that each run a ``host``. Without a ``policy``, Ray is not needed.
+
+        ``say`` gets status messages, such as about lost processes. The log of decisions is written to
+        ``folder``. With a ``learning`` store, the agents keep learning and report their progress to it.
 
         Raises:
             FleetError: the agent processes fail to start.
@@ -100,6 +109,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         self._agents = list(agents)
         self._timeout = coordination.message_timeout
         self._report = report
+        self._say = say
+        self._folder = folder
         self._learning = learning
         self._stop: Callable[[], bool] = lambda: False
         self._episode_start = 0
@@ -151,11 +162,27 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         Raises:
             PlantError: the plant has failed for good. The decisions made before remain recorded.
         """
-        self._run(decisions, stop)
+        self._stop = stop
+        for _ in range(decisions):
+            if stop():
+                break
+            started = time.monotonic()
+            try:
+                self.step()
+            except PlantError:
+                if stop():  # the stop request cut the wait short
+                    break
+                raise
+            self._pause(started + self.options.interval, stop)
         return self.summary()
 
     @property
-    def agent_failure(self) -> AgentError | None:
+    def problems(self) -> dict[str, int]:
+        """The number of times that each error or incident has occurred."""
+        return dict(self.fleet.problems)
+
+    @property
+    def failure(self) -> CamacError | None:
         """The error to end with if an agent's code has ever failed, or if only fallbacks have decided."""
         if self._failures:
             return AgentError(f"an agent failed: {next(iter(self._failures.values()))}")
@@ -176,20 +203,6 @@ class DecisionLoop(ABC, Generic[SummaryType]):
 
     def _is_stopped(self) -> bool:
         return self._stop()
-
-    def _run(self, decisions: int, stop: Callable[[], bool]) -> None:
-        self._stop = stop
-        for _ in range(decisions):
-            if stop():
-                break
-            started = time.monotonic()
-            try:
-                self.step()
-            except PlantError:
-                if stop():  # the stop request cut the wait short
-                    break
-                raise
-            self._pause(started + self.options.interval, stop)
 
     @staticmethod
     def _pause(until: float, stop: Callable[[], bool]) -> None:
@@ -250,6 +263,17 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         }
         with self._suppress_output_errors():
             self._report(step, {**metrics, **runtime})
+
+    def _write_log(self, rows: Iterable[Sequence[object]]) -> None:
+        """Append rows with the `log_columns` to the log, if there is one."""
+        if self._folder is not None:
+            with self._suppress_output_errors():
+                log_rows(self._folder / FILE, self.log_columns, rows)
+
+    def _warn_of_message_faults(self) -> None:
+        for name in ("drop", "delay", "partitions"):
+            if getattr(self.options.chaos, name):
+                _log.warning("--chaos.%s: has no effect, because these agents send no messages", name)
 
     def _note_problem(self, problem: str) -> None:
         """Count a problem that does not end the deployment, and warn of its first occurrence."""

@@ -27,6 +27,9 @@ from camac_dra.utils.shop import Schedule
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
 _ALLOCATION_LINES = ("Reward", "Fairness", "Conflicts", "Agreement", "Episodes")  # a makespan replaces them
 
+Findings = tuple[str, str, list[tuple[str, str]], list[PageSection]]
+"""A report's headline, its lead, its key figures with their labels, and its sections."""
+
 
 @dataclass(frozen=True)
 class LearningResult:
@@ -123,6 +126,14 @@ class Deployed:
         ``again`` is the command line that started the deployment. The report shows it so that the user can
         repeat the run.
         """
+        answer, lead, facts, sections = self._findings()
+        subject = f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
+        facts.insert(0, (f"{1e3 * self.summary.latency_p99:.0f} ms", "decision latency (99th percentile)"))
+        sections.append(PageSection("All metrics", table=self.metrics_table()))
+        finding = Finding(subject, [answer], lead, self._cautions(), facts, sections)
+        return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)
+
+    def _findings(self) -> Findings:
         summary = self.summary
         lines = self._lines()
         answer = f"The agents made {summary.decisions:,} decisions."
@@ -137,7 +148,7 @@ class Deployed:
                 else "the plant"
             )
             lead = f"{estimate[0].upper()}{estimate[1:]}. The agents are compared with {reference}."
-        facts = [self._latency_fact()]
+        facts = []
         if self.schedule is None:
             conflicts = f"{100 * summary.conflict_rate:.0f} %"
             facts.append((conflicts, "of decisions had requests above the capacity"))
@@ -146,25 +157,16 @@ class Deployed:
             answer = f"The shop {self.schedule.shop.name} {self.schedule.headline()}."
             sections = [PageSection("The schedule", gantt=gantt_chart({"deployed": self.schedule}))]
         facts.append((f"{summary.over_capacity}", "decisions left the plant above its capacity"))
-        sections.append(PageSection("All metrics", table=self.metrics_table()))
-        finding = Finding(self._subject(title), [answer], lead, self._cautions("requests"), facts, sections)
-        return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)
+        return answer, lead, facts, sections
 
-    def _subject(self, title: str) -> str:
-        return f"{title}: {'no plant was connected' if self.simulated else 'connected to a plant'}"
-
-    def _latency_fact(self) -> tuple[str, str]:
-        return f"{1e3 * self.summary.latency_p99:.0f} ms", "decision latency (99th percentile)"
-
-    def _cautions(self, choices: str) -> list[str]:
-        """Return the failure, the problems and the fallbacks. ``choices`` names the agents' decisions."""
+    def _cautions(self) -> list[str]:
+        """Return the failure, the problems and the fallbacks."""
         cautions = self.problem_lines() + self._cut_off_lines()
         if self.failure is not None:
             cautions.insert(0, f"The deployment failed: {self.failure}")
         if self.summary.fallbacks:
             cautions.append(
-                f"Some agents gave no usable answer in time, so fallback {choices} were used: "
-                f"{self._lines()['Fallbacks']}."
+                f"Some agents gave no usable answer, and fell back: {self._lines()['Fallbacks']}."
             )
         return cautions
 

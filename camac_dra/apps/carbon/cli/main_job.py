@@ -6,7 +6,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from camac_dra.cli.deploy import runtime_options
 from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import show_results, train_and_evaluate
@@ -37,10 +36,11 @@ def run_main_job() -> int:
         display = prepare_session(quiet=False)
         display.shows_remarks = False
         from camac_dra.deployment.runtime.deploy import Request
+        from camac_dra.deployment.runtime.loop import Options
         from camac_dra.training.experiment import Experiment, SessionOptions
 
         with Experiment.start(config, SessionOptions(display)) as experiment:
-            request = Request(None, options=runtime_options(agents_per_actor=None))
+            request = Request(None, options=Options(agents_per_actor=None))
             show = partial(_show_result, display=display)
             return train_and_evaluate(experiment, display, background, request, show=show)
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
-from contextlib import ExitStack, closing
+from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from camac_dra.apps.shop.running_shop.deployment import ShopDeployment
@@ -13,11 +13,9 @@ from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import RunningShop, open_shop
 from camac_dra.apps.shop.running_shop.report import ShopDeployed
 from camac_dra.deployment.runtime.chaos import ChaosSpec
-from camac_dra.deployment.runtime.connection import describe_plant
-from camac_dra.deployment.runtime.deploy import Request, join_cluster, load_agents
+from camac_dra.deployment.runtime.deploy import Request, Session, load_agents
 from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread
-from camac_dra.deployment.runtime.reporter import Reporter
 from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
@@ -27,25 +25,21 @@ from camac_dra.environment.scenarios.job_shop.order_file import (
     labelled_notes,
     warn_of_dropped_options,
 )
-from camac_dra.models.acting import JointPolicy, action_mode_notes
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
-    CamacError,
     CapabilityError,
     ConfigurationError,
-    FleetError,
     PlantError,
     TraceError,
     check_integer,
     check_number,
     check_one_of,
 )
-from camac_dra.utils.file_handler import StrPath, writable_directory
-from camac_dra.utils.reporting.progress import EventWriter, StopRequest
+from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config
 
 SHIPPED = "builtin:order_book"
@@ -99,10 +93,7 @@ class ShopRequest:
     def for_runtime(self, plant: str | None) -> Request:
         """Return the arguments that all deployments have."""
         chaos = self.chaos or ChaosSpec()
-        try:
-            options = Options(self.agents_per_actor, interval=self.interval, shadow=self.shadow, chaos=chaos)
-        except ConfigurationError as error:  # the message starts with the option's name
-            raise ConfigurationError(f"--{error}") from None
+        options = Options(self.agents_per_actor, interval=self.interval, shadow=self.shadow, chaos=chaos)
         names = ("checkpoint", "rule", "seed", "steps", "address", "log_dir", "trust", "action_mode")
         return Request(plant=plant, options=options, **{name: getattr(self, name) for name in names})
 
@@ -127,7 +118,7 @@ def deploy_shop(
         FleetError: the agents do not start.
     """
     request = request or ShopRequest()
-    common = request.for_runtime(shop if isinstance(shop, str) else None)
+    common = request.for_runtime(shop if isinstance(shop, str) else "")  # an instance has no address
     config = config or _stored_config(request)
     check_scenario(config)
     given = [*request.reading.given(READING_OPTIONS), "now", "sheet"]  # the last two cannot apply
@@ -136,48 +127,16 @@ def deploy_shop(
     policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
     plant = open_shop(shop) if isinstance(shop, str) else shop
     notes = _first_notes(plant, request.reading)
-    for note in (
-        *notes,
-        describe_plant(plant, type(plant).__name__, request.interval, shadow=request.shadow),
-    ):
+    for note in notes:
         say(note)
-    failure: CamacError | None = None
-    with ExitStack() as stack:
-        join_cluster(problem, common, stack, say)
-        stack.enter_context(ray_session(0 if request.rule else 1, check_memory=config.training.check_memory))
-        folder = None if request.log_dir is None else writable_directory(request.log_dir)
-        writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        report = Reporter(say, request.steps, None, writer)
-        deployment = stack.enter_context(
-            ShopDeployment(
-                plant,
-                policy,
-                problem,
-                request.reading,
-                common.options,
-                report=report,
-                say=say,
-                folder=folder,
-                notes=notes,
-            )
+    with Session(problem, common, say) as session:
+        session.join_cluster()
+        session.prepare(plant)
+        session.start(
+            partial(ShopDeployment, plant, policy, problem, request.reading, notes=notes), request.steps
         )
-        signal = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
-        steps = request.steps
-        say(
-            "Making decisions until Ctrl-C"
-            if steps is None
-            else f"Making {steps} decision{'s' * (steps > 1)}"
-        )
-        try:
-            deployment.run(steps or sys.maxsize, lambda: bool(signal or stop()))
-            deployment.check_success()
-            failure = deployment.agent_failure
-        except (PlantError, FleetError) as error:
-            failure = error
-        summary = deployment.summary()
-    return ShopDeployed(
-        summary, signal.signal_number, deployment.problems, failure, report.figures, False, data_notes=notes
-    )
+        session.run(stop, None if request.steps else "decisions until Ctrl-C")
+    return session.result(ShopDeployed, data_notes=notes)
 
 
 def check_scenario(config: Config) -> None:
@@ -217,7 +176,7 @@ def _load_rule(name: str, config: Config) -> Rule:
 
 def _load_bidders(config: Config, request: Request, say: Callable[[str], None]) -> JointPolicy:
     problem = config.environment
-    policy = load_agents(config, request, problem, is_real=True)
+    policy = load_agents(config, request, problem, say)
     assert policy.team is not None
     is_shared = len(policy.actors) == 1 and not policy.team.num_ids
     is_plain = policy.audience == "nobody" and not policy.actors[0].memory_size
@@ -229,8 +188,6 @@ def _load_bidders(config: Config, request: Request, say: Callable[[str], None]) 
             f"one shared policy and no agent ids, hidden state or messages. Those of {SHIPPED} and of "
             "--config own_shop do"
         )
-    for note in action_mode_notes(policy.action_mode):
-        say(note)
     return policy
 
 

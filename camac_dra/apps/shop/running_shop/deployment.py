@@ -5,18 +5,16 @@ Axes: K bidders.
 
 from __future__ import annotations
 
-import csv
-import io
 import logging
 import re
 import time
 import zlib
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from pathlib import Path
+from typing import Any
 
 import numpy as np
 import ray
@@ -31,20 +29,18 @@ from camac_dra.apps.shop.running_shop.watch import Watch, describe
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, fallback_reason
 from camac_dra.deployment.runtime.host import BatchPolicy
-from camac_dra.deployment.runtime.ledger import FILE, RuntimeMetrics, append_rows
-from camac_dra.deployment.runtime.loop import DecisionLoop, Options, Report
+from camac_dra.deployment.runtime.ledger import RuntimeMetrics
+from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
 from camac_dra.environment.scenarios.job_shop.order_file import labelled_notes
 from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.utils.errors import PlantError, TraceError
-from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.errors import CamacError, PlantError, TraceError
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.schema import Config
 
-COLUMNS = ("time", "decision", "now", "advice", "order", "step", "machine", "decided_by", "sent", "seconds")
 UNOPPOSED = "unopposed"
 _NUMBER = re.compile(r"-?[\d.]+")
 _MAX_NOTES = 100  # some quote a cell, so their number has no natural bound
@@ -81,6 +77,8 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
     - The order of a dead, late or failing agent wins exactly if the rule prefers it to all other bidders.
     """
 
+    log_columns = "time decision now advice order step machine decided_by sent seconds".split()  # noqa: SIM905
+
     def __init__(
         self,
         shop: RunningShop,
@@ -89,21 +87,17 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         reading: ReadOptions,
         options: Options,
         *,
-        report: Report | None = None,
-        say: Callable[[str], None] = lambda text: None,
-        folder: Path | None = None,
         notes: Iterable[str] = (),
+        **outputs: Any,
     ) -> None:
         """Start the bus and the agent processes, as `Deployment` does. ``notes`` have already been shown."""
         self._rule = policy if isinstance(policy, Rule) else None
         hosted = None if isinstance(policy, Rule) else policy
-        for name in ("drop", "delay", "partitions"):
-            if getattr(options.chaos, name):
-                _log.warning("--chaos.%s: has no effect, because these agents send no messages", name)
         _load_compiled_code()
         problem = config.environment
         agents = problem.agent_ids
-        super().__init__(agents, hosted, BidderHost, problem, config.coordination, options, report, say)
+        super().__init__(agents, hosted, BidderHost, problem, config.coordination, options, **outputs)
+        self._warn_of_message_faults()
         self._shop = shop
         self._reading = reading
         self._dispatcher = Dispatcher()
@@ -117,11 +111,9 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._cleanup.callback(self._plant_thread.close)
         self._telemetry = RuntimeTelemetry()
         self._metrics = RuntimeMetrics(agents) if ray.is_initialized() else None
-        self._log_file = None if folder is None else folder / FILE
         self._totals: Counter[str] = Counter()
         self._open_orders = 0
         self._malformed = ""  # the problem of the latest state, as first reported
-        self._say = say
         self._announced = {_NUMBER.sub("", note) for note in notes}
         self._failing_since: float | None = None  # of the calls to `RunningShop.start`
 
@@ -163,7 +155,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             if not self.options.shadow:
                 self._send(decision)
         finally:
-            self._write_log(state, decision, latency)
+            self._write_log(self._rows(state, decision, latency))
             self._count(decision, latency, started)
         return decision.starts
 
@@ -183,14 +175,16 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             ),
         )
 
-    def check_success(self) -> None:
-        """Raise `PlantError` if the orders were never readable, or if starts were sent and none was made."""
+    @property
+    def failure(self) -> CamacError | None:
+        """A `PlantError` if no order was ever readable or no start was ever made; else that of the agents."""
         if not self._totals["readable"] and (self._is_malformed or self._open_orders):
-            raise PlantError("none of the shop's orders could be read")
+            return PlantError("none of the shop's orders could be read")
         if self._totals["starts"] and not self._totals["accepted"] and not self.options.shadow:
-            raise PlantError(f"the shop accepted none of the {self._totals['starts']:,} advised starts")
+            return PlantError(f"the shop accepted none of the {self._totals['starts']:,} advised starts")
         if self._watch.ignores_advice:
-            raise PlantError("the shop acknowledged the advised starts, but never made one")
+            return PlantError("the shop acknowledged the advised starts, but never made one")
+        return super().failure
 
     def _warn(self, faults: dict[str, str]) -> None:
         """Warn of each new subject, and now and then of those that last or recur."""
@@ -319,10 +313,8 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         }
         self._report_metrics(number, metrics)
 
-    def _write_log(self, state: ShopState, decision: _Decision, latency: float) -> None:
-        """Log a row for each start, and for each machine that was auctioned and stays idle."""
-        if self._log_file is None:
-            return
+    def _rows(self, state: ShopState, decision: _Decision, latency: float) -> Iterator[list[object]]:
+        """Yield a row for each start, and for each machine that was auctioned and stays idle."""
         when = (datetime.now(UTC).isoformat(timespec="milliseconds"), self._telemetry.decisions, state.now)
         winners = dict(decision.winners)
         rows: list[tuple[object, ...]] = []
@@ -333,14 +325,9 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         for machine, (winner, source) in winners.items():
             advice = ("idle", None, None, machine) if winner is None else ("wait", *winner)
             rows.append((*advice, source, decision.accepted is not None))
-        text = io.StringIO()
         for row in rows:
             cells = (*when, *row, f"{latency:.4f}")
-            csv.writer(text, lineterminator="\n").writerow(
-                escape_csv_cell(cell) if isinstance(cell, str) else cell for cell in cells
-            )
-        with self._suppress_output_errors(), output_errors(self._log_file):
-            append_rows(self._log_file, COLUMNS, text.getvalue())
+            yield [escape_csv_cell(cell) if isinstance(cell, str) else cell for cell in cells]
 
 
 def agent_of(name: object, num_agents: int) -> int:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from camac_dra.deployment.runtime.report import Deployed
+from camac_dra.deployment.runtime.report import Deployed, Findings
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeSummary, runtime_lines
-from camac_dra.utils.reporting.page import Curves, Finding, Line, Page, PageSection
+from camac_dra.utils.reporting.page import Curves, Line, PageSection
 
 
 @dataclass(frozen=True)
@@ -46,22 +46,16 @@ class ShopDeployed(Deployed):
         lines = zip(self.problems, super().problem_lines(), strict=True)
         return [line for problem, line in lines if problem not in self.summary.holdups]
 
-    def page(self, title: str, again: str, configuration: str) -> Page:
-        """Return the deployment's HTML report; see `Deployed.page`."""
+    def _cautions(self) -> list[str]:
+        return [*super()._cautions(), *(f"Held up: {holdup}" for holdup in self.summary.holdups)]
+
+    def _findings(self) -> Findings:
         summary = self.summary
         line = Line("open orders", [row[OPEN_ORDERS] for row in self.figures])
-        sections = [
-            PageSection("Open orders", curves=Curves("open", "The open orders at each decision.", [line])),
-            PageSection("All metrics", table=self.metrics_table()),
-        ]
-        finding = Finding(
-            self._subject(title),
-            [f"The deployment made {summary.decisions:,} decisions."],
-            "Nothing was sent to the shop."
-            if summary.shadow
-            else "The log says which starts the shop acknowledged.",
-            [*self._cautions("bids"), *(f"Held up: {holdup}" for holdup in summary.holdups)],
-            [self._latency_fact(), (f"{summary.starts:,}", "starts advised")],
-            sections,
+        sent = "The log says which starts the shop acknowledged."
+        return (
+            f"The deployment made {summary.decisions:,} decisions.",
+            "Nothing was sent to the shop." if summary.shadow else sent,
+            [(f"{summary.starts:,}", "starts advised")],
+            [PageSection("Open orders", curves=Curves("open", "The open orders at each decision.", [line]))],
         )
-        return Page([finding], self.data_notes, {"Command used for this run:": [again]}, configuration)
