@@ -77,7 +77,8 @@ def test_evaluate_writes_checked_schedules_and_measures_the_lead_against_the_bes
 @pytest.mark.parametrize(("policy", "outcome"), [("search", "tie"), ("random", "loss")])
 def test_there_is_nothing_to_gain_if_a_rule_has_nearly_every_order_on_time(folder, policy, outcome):
     rows = ["a,drill,1,2", "a,mill,1,2", "b,mill,5,99", *(f"{order},saw,1,{order}" for order in range(1, 41))]
-    (folder / "orders.csv").write_text("\n".join(["order,machine,time,due", *rows]))
+    shops = [f"s{shop},{row}" for shop in range(1, 5) for row in [*rows, f"c,press,{shop},99"]]
+    (folder / "orders.csv").write_text("\n".join(["instance,order,machine,time,due", *shops]))
     words = (
         f"evaluate --config order_book --policy {policy} --heuristics edd --data orders.csv --json out.json"
     )
@@ -104,7 +105,7 @@ def test_the_share_on_time_counts_each_due_date_once(folder):
 def test_the_makespan_decides_without_due_dates(folder):
     (folder / "orders.csv").write_text("order,machine,time\na,m1|m2,4\nb,m1|m2,4\n")
     screen = command("evaluate", "--checkpoint", SHIPPED, "--data", "orders.csv")
-    assert re.search(r"no due dates.*makespan.*flow.* 0.0 % above a lower bound.* tie with mwkr", screen)
+    assert re.search(r"no due dates.*makespan.*flow.* 0.0 % above a lower bound.* against mwkr", screen)
 
 
 @pytest.mark.parametrize(

@@ -32,13 +32,14 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.allocation.savings import Savings
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.training.evaluation.tasks.baseline_results import run_baselines
+from camac_dra.training.evaluation.tasks.baseline_results import plan_baselines
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config, ModelConfig
+from camac_dra.utils.time_limit import time_limit
 
 SLACK_AGENTS = {
     "model": {"type": "market", "bidding": "slack", "hidden_sizes": [32], "learning_rate": 0.003},
@@ -103,7 +104,8 @@ class Trial:
     def _run(self, folder: Path) -> Iterator[dict[str, Any]]:
         config, checkpoint = self._prepare(folder, "forecast", self.settings)
         task = task_for(_for_rivals(config))
-        baselines = run_baselines(task, self.case.rivals)
+        with time_limit(task.config.training.evaluation_time_limit):
+            baselines = plan_baselines(task, self.case.rivals)()
         at_once = baselines.by_name[at_once_rule(task.config.environment.held_out()).name]
         results = {result.name: result for result in baselines.results}
         for name in (AGENTS, *self.case.others):

@@ -35,7 +35,7 @@ from _training_runs import positive, train
 from scipy import stats
 
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.training.evaluation.third_party.competition import find_sides, play_sides
+from camac_dra.training.evaluation.third_party.competition import find_sides, plan_match
 from camac_dra.training.evaluation.third_party.foreign import BatchPolicy, RandomPolicy, run_policy
 from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -85,7 +85,7 @@ def score(policy: BatchPolicy, config: Config, task: Task, episodes: int) -> Res
     problem = config.environment
     seed = config.training.evaluation_seed
     if find_sides(problem):
-        sides = play_sides(policy, RandomPolicy(), problem, episodes, seed)
+        sides = plan_match(policy, RandomPolicy(), problem, episodes, seed)()
         won = {result.side: result.shares()["won"] for result in sides}
         return {"score": float(np.mean(list(won.values()))), "won": won}
     returns = run_policy(policy, ForeignFactory.of(problem), episodes, seed)

@@ -40,7 +40,8 @@ FOUR_DAYS = {
 
 
 def run_baselines(config: Config, *arguments: Any) -> BaselineResults:
-    return baseline_results.run_baselines(task_for(config), *arguments)
+    with time_limit(config.training.evaluation_time_limit):
+        return baseline_results.plan_baselines(task_for(config), *arguments)()
 
 
 def plain(results: Any) -> Any:

@@ -102,7 +102,7 @@ def compared(config: Config, policy: Heuristic, *rules: str) -> Any:
 def test_the_metric_decides_the_rival_and_the_verdict(furnace: Config) -> None:
     stored = compared(furnace, Low(), "full", "idle").to_dict()
     verdict = stored["verdict"]
-    assert (verdict["rival"], verdict["outcome"]) == ("idle", "loss")
+    assert (verdict["rival"], verdict["outcome"]) == ("idle", "undecided")  # all episodes are the same
     assert (verdict["lead"], verdict["unit"]) == (pytest.approx(-2.0), "in fuel_use")
     assert (stored["score_metric"], stored["score_mode"]) == ("fuel_use", "min")
     assert stored["rows"][0]["share_of_oracle"] == pytest.approx(0.25)
@@ -115,7 +115,7 @@ def test_the_table_and_the_report_show_the_metric_in_place_of_the_optimum(furnac
     assert "ranked by fuel use; lower is better" in comparison.caption()
     assert "optimum" not in comparison.caption().lower()
     (finding,) = comparison.report(furnace, Low(), "run").findings
-    assert finding.title == ["A simple rule reaches 0.", "low reaches a mean fuel use of 2."]
+    assert finding.title == ["low reaches a mean fuel use of 2.", "It is undecided against a simple rule."]
     assert [row[0] for row in finding.sections[0].table.rows] == ["idle", "low", "full"]
 
 

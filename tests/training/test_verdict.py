@@ -26,7 +26,7 @@ from tests.training.test_savings import Scripted, compared, table_text
 
 
 def decide(leads: Any) -> Verdict:
-    return Verdict.of("trained", "rule", np.array(leads, float), "week", optimum=200.0, run="my run")
+    return replace(Verdict.of("trained", "rule", np.array(leads, float), "week", optimum=200.0), run="my run")
 
 
 def alternating(folder: Path, hours: int = 48, **settings: Any) -> Config:

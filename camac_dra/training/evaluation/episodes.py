@@ -26,7 +26,7 @@ from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import UnobservedEnvironment, VectorEnvironment
-from camac_dra.models.heuristics import Heuristic, RequestPolicy
+from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
 from camac_dra.utils.customisation import is_customised
@@ -209,7 +209,8 @@ def evaluate(
         if preference is not None:
             env.set_preference(preference)
         env.reset(batch_seed(seed, index))
-        _seed_actions(policy, seed)
+        if _is_trained(policy):
+            policy.seed(seed)
         policy.begin(env)
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
         for share in _play(policy, env, _stepper(policy, env, watch, bookkeeper)):
@@ -337,7 +338,7 @@ def reference_points(
 
     If the solver fails or runs out of time, the returned `Reference` has no optimum, and its
     ``unknown_because`` gives the reason. Solving takes about 0.2 s per episode with the default settings;
-    `run_baselines` caches the result.
+    `plan_baselines` caches the result.
     """
     section = environment_section(config)
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
@@ -467,26 +468,18 @@ def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[
     return {"decides": "alone"}
 
 
-# Heuristics are evaluated without loading torch, which takes seconds.
-
-
-def _seed_actions(policy: RequestPolicy, seed: int) -> None:
-    """Seed the sampling of actions, if the policy is a trained one."""
-    if isinstance(policy, Heuristic):
-        return
+def _is_trained(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
+    """Return whether ``policy`` is a `JointPolicy`, without loading torch for a baseline."""
+    if not hasattr(policy, "actors"):
+        return False
     from camac_dra.models.acting import JointPolicy
 
-    if isinstance(policy, JointPolicy):
-        policy.seed(seed)
+    return isinstance(policy, JointPolicy)
 
 
 def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int, int]:
     """Return the learned messages per decision and their bytes, if each agent has a process of its own."""
-    if isinstance(policy, Heuristic):
-        return 0, 0
-    from camac_dra.models.acting import JointPolicy
-
-    if not isinstance(policy, JointPolicy) or policy.has_faulty_decider():
+    if not _is_trained(policy) or policy.has_faulty_decider():
         return 0, 0
     decider = policy.decider()
     if policy.has_boards:

@@ -6,9 +6,8 @@ The terminal, the report, TensorBoard and ``comparison.json`` all show the same 
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
 from dataclasses import asdict, dataclass, replace
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
 import numpy as np
 
@@ -50,8 +49,8 @@ class Verdict:
     unit: str  # "points" of the optimum, "per episode", "per agent and episode", or "in" and a metric
     sample: str  # "week", "day", "period" or "episode"
     num_samples: int
-    left_out: tuple[str, ...]  # rivals that were not run, and that the verdict does not cover
-    run: str | None  # the run from which the rival can be deployed, if any
+    left_out: tuple[str, ...] = ()  # rivals that were not run, and that the verdict does not cover
+    run: str | None = None  # the run from which the rival can be deployed, if any
     beaten: str | None = None  # the best baseline, if the subject beats it but not the untrained agents
     held_out: bool | None = True  # False if the subject was trained on the samples; None if that is unknown
     needs_trust: bool = False  # whether the run names code, so that deploying from it needs --trust
@@ -69,9 +68,7 @@ class Verdict:
         *,
         optimum: float = 0.0,
         tolerance: float = 0.0,
-        left_out: Sequence[str] = (),
-        run: str | None = None,
-    ) -> Verdict:
+    ) -> Self:
         """Return the verdict on ``leads``, which holds each sample's estimate of the lead per episode.
 
         A lead is a tie if its interval includes zero, or if it is negligible compared with ``optimum``, the
@@ -92,8 +89,6 @@ class Verdict:
             unit=unit,
             sample=sample,
             num_samples=len(leads),
-            left_out=tuple(left_out),
-            run=run,
         )
 
     def controlled_by(self, control: Verdict | None) -> Verdict:
@@ -103,7 +98,7 @@ class Verdict:
         """
         if control is None or self.measured != "win" or control.measured == "win":
             return self
-        return replace(control, left_out=self.left_out, run=None, beaten=self.rival)
+        return replace(control, beaten=self.rival)
 
     @property
     def undecided_because(self) -> list[str]:
@@ -149,11 +144,11 @@ class Verdict:
         return f"It is {_RELATIONS[self.outcome]} {rival}{', on too little data' * self.is_inconclusive}."
 
     def deploy_command(self, separator: str = " ") -> str | None:
-        """Return the command that deploys the rival, or None if the subject is ahead or there is no run.
+        """Return the command that deploys the rival, or None if the subject leads it or there is no run.
 
         ``separator`` goes between the command and its options.
         """
-        if self.measured == "win" or self.run is None:
+        if self.measured == "win" or self.beaten or self.run is None:
             return None
         options = ["--checkpoint", self.run, *["--trust"] * self.needs_trust, "--policy", self.rival]
         return _DEPLOY + separator + shell.join(options)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
-from typing import Any
+from typing import Any, ClassVar
 
 import numpy as np
 
@@ -60,6 +60,8 @@ class Comparison(ComparisonResult):
     The first row belongs to the policy under evaluation, and the other rows to those it is compared with.
     """
 
+    deploys_rival: ClassVar[bool] = True  # whether a verdict offers the command for that
+
     rows: dict[str, Row]  # by name, in input order
     reference: Reference
     num_episodes: int
@@ -99,18 +101,16 @@ class Comparison(ComparisonResult):
     @cached_property
     def verdict(self) -> Verdict | None:
         """The verdict against the best simple rule and the untrained agents; None without baselines."""
-        run = self.run if is_trained(next(iter(self.rows.values()))) else None
-        return self._qualified(self._decide(self._timed_out, run))
-
-    @property
-    def _timed_out(self) -> tuple[str, ...]:
-        return tuple(name for name in self.left_out if name not in AGENTS)
-
-    def _qualified(self, verdict: Verdict | None) -> Verdict | None:
-        """Return a verdict that knows the limits of its episodes and rivals, and if it needs trust."""
-        if verdict is None:
+        if (verdict := self._decide()) is None:
             return None
-        verdict = replace(verdict, cut_off=bool(self._cut_off_shares), timed_out=self._timed_out)
+        can_deploy = self.deploys_rival and is_trained(next(iter(self.rows.values())))
+        return replace(self._qualified(verdict), run=self.run if can_deploy else None)
+
+    def _qualified(self, verdict: Verdict) -> Verdict:
+        """Return a verdict that knows the limits of its episodes and rivals, and if it needs trust."""
+        timed_out = tuple(name for name in self.left_out if name not in AGENTS)
+        left_out = tuple(dict.fromkeys([*timed_out, *verdict.left_out]))
+        verdict = replace(verdict, cut_off=bool(self._cut_off_shares), timed_out=timed_out, left_out=left_out)
         if verdict.subject not in AGENTS:
             return verdict
         return replace(verdict, held_out=self.audit.held_out, needs_trust=self.needs_trust)
@@ -132,10 +132,10 @@ class Comparison(ComparisonResult):
             )
         return [*caveats, *self.problem_caveats]
 
-    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
+    def _decide(self) -> Verdict | None:
         if (rival := self.simple_rule) is None:
             return None
-        return self._against(rival, left_out, run).controlled_by(self.untrained_verdict)
+        return self._against(rival).controlled_by(self.untrained_verdict)
 
     @property
     def untrained_verdict(self) -> Verdict | None:
@@ -147,14 +147,13 @@ class Comparison(ComparisonResult):
         first = next(iter(self.rows.values()))
         return np.subtract(first.scores, rival.scores) / first.score_metric.scale
 
-    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+    def _against(self, rival: Row) -> Verdict:
         first = next(iter(self.rows.values()))
         leads = self._leads(rival)
         if metric := self.score_metric:
-            verdict = Verdict.of(first.name, rival.name, leads, left_out=left_out, run=run)
-            return replace(verdict, unit=f"in {metric.key}")
+            return replace(Verdict.of(first.name, rival.name, leads), unit=f"in {metric.key}")
         optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
-        return Verdict.of(first.name, rival.name, leads, optimum=optimum, left_out=left_out, run=run)
+        return Verdict.of(first.name, rival.name, leads, optimum=optimum)
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``.

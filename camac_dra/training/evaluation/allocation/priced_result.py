@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -50,8 +49,8 @@ class PricedComparison(ComparisonWithSavings):
     def score_metric(self) -> None:
         """None, since the savings decide."""
 
-    def _decide(self, left_out: Sequence[str], run: str | None) -> Verdict | None:
-        return replace(self.savings, instances=self.audit.instances).verdict(left_out, run)
+    def _decide(self) -> Verdict | None:
+        return replace(self.savings, instances=self.audit.instances).verdict()
 
     def table(self, *, brief: bool = False) -> Table:
         """Return the savings as a table for the terminal; if ``brief``, without the seed and footnotes."""

@@ -165,24 +165,22 @@ class Savings:
         ledgers = {name: row.ledger for name, row in self.rows.items() if name not in excluded}
         return self.rows[strongest(ledgers)] if ledgers else None
 
-    def verdict(self, left_out: Sequence[str] = (), run: str | None = None) -> Verdict | None:
+    def verdict(self) -> Verdict | None:
         """Return the verdict on the subject against `best_baseline`, or None if there is no baseline."""
         rival = self.best_baseline
         if rival is None:
             return None
-        missing = [name for name in PRICE_HEURISTICS if name not in self.rows]
+        missing = tuple(name for name in PRICE_HEURISTICS if name not in self.rows)
         control = self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
-        return self._against(rival, list(dict.fromkeys([*left_out, *missing])), run).controlled_by(control)
+        return replace(self._against(rival).controlled_by(control), left_out=missing)
 
-    def _against(self, rival: Saving, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+    def _against(self, rival: Saving) -> Verdict:
         return Verdict.of(
             self.subject.name,
             rival.name,
             *self._sample_leads(rival),
             optimum=self.rows[OPTIMUM].gain if OPTIMUM in self.rows else 0.0,
             tolerance=self.tolerance,
-            left_out=left_out,
-            run=run,
         )
 
     def _sample_leads(self, rival: Saving) -> tuple[np.ndarray, str]:

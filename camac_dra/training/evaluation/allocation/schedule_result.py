@@ -39,6 +39,7 @@ _REFERENCES = {  # a column's heading and a phrase, by ``gap_reference``
 class ScheduleComparison(Comparison):
     """The schedules of several policies for the same shops, each of which is played once."""
 
+    deploys_rival = False
     glossary: ClassVar[str] = "The makespan is the time at which the last order is done."
 
     schedules: Mapping[str, Sequence[Schedule]]  # by policy
@@ -84,11 +85,11 @@ class ScheduleComparison(Comparison):
         rows = [row for row in others if row.name not in AGENTS and (row.decides == "centrally") == central]
         return max(rows, key=lambda row: (row.score, row.name != "random"), default=None)
 
-    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+    def _against(self, rival: Row) -> Verdict:
         if not self._gap_decides:
-            return replace(super()._against(rival, left_out), sample="shop")
+            return replace(super()._against(rival), sample="shop")
         leads = self._leads(rival)
-        return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0, left_out=left_out)
+        return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0)
 
     def evaluation(self) -> dict[str, Any]:
         """Add the gap and the deciding metric to the ``evaluation`` section of ``metrics.json``."""

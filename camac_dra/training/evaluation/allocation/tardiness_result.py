@@ -49,17 +49,12 @@ class TardinessComparison(ScheduleComparison):
         "orders. Flow time runs from an order's release to its end."
     )
 
-    def _against(self, rival: Row, left_out: Sequence[str] = (), run: str | None = None) -> Verdict:
+    def _against(self, rival: Row) -> Verdict:
         """Let no lead count as a win if nearly every order is on time under the best rule."""
+        sample = "sample" if self.is_history else "shop"
         verdict = TardinessVerdict.of(
-            self._subject.name,
-            rival.name,
-            self._leads(rival),
-            "sample" if self.is_history else "shop",
-            optimum=rival.result,
-            left_out=left_out,
+            self._subject.name, rival.name, self._leads(rival), sample, optimum=rival.result
         )
-        assert isinstance(verdict, TardinessVerdict)
         verdict = replace(verdict, unit=f"% of {rival.name}'s tardiness" if rival.result else _ABSOLUTE)
         rule = self._best_baseline(central=False)
         if rule is None or self._share_on_time(rule) < NEARLY_ALL_ON_TIME:

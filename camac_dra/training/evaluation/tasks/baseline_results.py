@@ -15,7 +15,6 @@ from camac_dra.training.evaluation.tasks.task import Task
 from camac_dra.training.evaluation.workers.spreading import Planned, current_queue
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.time_limit import time_limit
 
 
 @dataclass(frozen=True)
@@ -31,23 +30,14 @@ class BaselineResults:
     by_name: dict[str, EvaluationResult]  # also holds the heuristics that the task has added
 
 
-def run_baselines(
-    task: Task, names: Sequence[str], background: BaselineProcess | None = None
-) -> BaselineResults:
-    """Evaluate the named heuristics and compute the optimum, on the held-out episodes.
-
-    The task's `Task.baseline_jobs` run in order, and share ``evaluation_time_limit``; the optimum may use
-    half of it. A job that the ``background`` process is working on is postponed, so that both processes stay
-    busy. The heuristics are tuned on the training data.
-    """
-    with time_limit(task.config.training.evaluation_time_limit):
-        return plan_baselines(task, names, background)()
-
-
 def plan_baselines(
-    task: Task, names: Sequence[str], background: BaselineProcess | None
+    task: Task, names: Sequence[str], background: BaselineProcess | None = None
 ) -> Planned[BaselineResults]:
-    """Plan `run_baselines`, under the active time limit."""
+    """Plan the named heuristics and the optimum, on the held-out episodes.
+
+    The task's `Task.baseline_jobs` run in order, and share the active time limit. A job that the
+    ``background`` process is working on is postponed, so that both processes stay busy.
+    """
     planned = {
         job: (
             partial(baseline_result, job, task.config, background)

@@ -85,17 +85,12 @@ class CompetitiveTask(ThirdPartyTask):
 
     def baselines(self) -> dict[str, Any]:
         """Add each side's return against random play to the metrics of the baselines."""
-        from camac_dra.training.evaluation.third_party.competition import (
-            baselines_against_random,
-            side_metrics,
-        )
+        from camac_dra.training.evaluation.third_party.competition import plan_baseline_matches, side_metrics
 
         summary = super().baselines()
         training = self.config.training
-        results = baselines_against_random(
-            self._tested, training.evaluation_episodes, training.evaluation_seed
-        )
+        planned = plan_baseline_matches(self._tested, training.evaluation_episodes, training.evaluation_seed)
         for row in summary["rows"]:
-            metrics = row["measures"] | side_metrics(results[row["name"]])
+            metrics = row["measures"] | side_metrics(planned[row["name"]]())
             row["measures"] = with_metric_score(metrics, self.config.environment)
         return summary
