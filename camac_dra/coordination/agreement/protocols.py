@@ -62,32 +62,22 @@ class ProtocolAgreement:
 
 
 def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
-    """Build the agreement selected by a configuration's ``coordination`` section.
+    """Build the agreement of a full configuration, or return None if ``coordination.protocol`` is `none`.
 
-    An *agreement* is a callable that reduces the agents' requests so that they fit the capacity. It is
-    stateless, so environments can share it, even across processes.
-
-    Args:
-        config: a full configuration, either validated or as a mapping.
-
-    Returns:
-        The agreement, or None if ``coordination.protocol`` is `none`.
+    An agreement reduces the agents' requests to fit the capacity. It is stateless, so environments and
+    processes can share it.
 
     Raises:
         ConfigurationError: a setting is invalid, or the protocol is `distributed_consensus` and the topology
             is not connected.
         TopologyError: the topology's graph file is invalid.
     """
-    full_config = config if isinstance(config, Config) else validated(config)
+    full_config = validated(config)
     return agreement_for(full_config.coordination, full_config.environment)
 
 
 def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConfig) -> Agreement | None:
-    """Build an agreement, which is a callable that reduces the agents' requests to fit the capacity.
-
-    This function is equivalent to `make_agreement`, but takes only the ``coordination`` and ``environment``
-    sections of the configuration.
-    """
+    """Like `make_agreement`, from the two sections that it reads."""
     if coordination.protocol == "none":
         return None
     names = environment.agent_ids
@@ -104,9 +94,7 @@ def agreement_among(
     constraints: Constraints,
     topology: Topology | None,
 ) -> ProtocolAgreement:
-    """Build an agreement (a callable that fits requests to the capacity) in which only some agents take part.
-
-    The agreement's communication cost is computed as if each agent ran in its own process.
+    """Build an agreement among some agents, with the communication cost of one process per agent.
 
     Args:
         agents: the agents' indices, ascending. All other agents request nothing and send no messages.

@@ -21,7 +21,6 @@ from camac_dra.utils.config.config_file import (
 )
 from camac_dra.utils.config.loaded_config import LoadedConfig
 from camac_dra.utils.config.validation import (
-    ARGUMENTS,
     checked,
     dumped,
     invalid,
@@ -33,7 +32,7 @@ from camac_dra.utils.config.validation import (
     warn_once,
 )
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.imports import check_importable, import_object, is_at_path
+from camac_dra.utils.imports import CODE_SETTINGS, check_importable, import_object, is_at_path
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
@@ -50,14 +49,11 @@ FUNCTIONS = (
     ("coordination", "conflict_resolver"),
 )
 # Mappings of options, and the setting that names the code that takes them.
-_OPTIONS = {
-    **{path: "model.type" if path == "model.options" else "environment.factory" for path in ARGUMENTS},
-    **{
-        f"environment.dynamics.{name}": "environment.dynamics.kind"
-        for name in ("options", "options.evaluation", "synthetic", "replay", "sessions")
-    },
-    "environment.topology_options": "environment.topology",
+_OPTIONS = {options: code for code, paths in CODE_SETTINGS.items() for options in paths} | {
+    f"environment.dynamics.{name}": "environment.dynamics.kind"
+    for name in ("options.evaluation", "synthetic", "replay", "sessions")
 }
+_OPTIONS["environment.topology_options"] = "environment.topology"
 Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 
@@ -158,30 +154,24 @@ def build_config(
     """
     overrides = overrides or {}
     data, origin = _read(source, size, overrides)
-    if isinstance(data, Config) and overrides:
-        data = as_dict(data)
     if overrides:
-        data = apply_overrides(data, overrides)
-        places = {path: place for path, place in origin.places.items() if not _is_overridden(path, overrides)}
-        origin = Origin(origin.name, {**places, **dict.fromkeys(overrides, COMMAND_LINE)})
+        data = apply_overrides(as_dict(data) if isinstance(data, Config) else data, overrides)
+        replaced = {path for path in origin.places for override in overrides if is_within(path, override)}
+        origin = Origin(
+            origin.name, {**origin.places, **dict.fromkeys({*replaced, *overrides}, COMMAND_LINE)}
+        )
 
     def is_inherited(path: str) -> bool:
         names = next((pair for pair in TWO_NAMES if path in pair), (path,))
         if any(is_within(a, b) or is_within(b, a) for a in names for b in overrides):
             return refuse_unused == "none"
-        return refuse_unused != "all" or path not in _unused_in(source)
+        if refuse_unused != "all" or (isinstance(source, LoadedConfig) and source.is_inherited(path)):
+            return True
+        with suppress(ConfigurationError):  # the source may be valid only with the overrides
+            return isinstance(source, Config) or path not in settled(_read(source)[0])[1]
+        return True
 
     return validated(data, origin, is_inherited)
-
-
-def _unused_in(source: Source) -> list[str]:
-    """Return the settings that have no effect in a configuration itself, if it is valid without overrides."""
-    with suppress(ConfigurationError):
-        unused = [] if isinstance(source, Config) else settled(_read(source)[0])[1]
-        return [
-            path for path in unused if not (isinstance(source, LoadedConfig) and source.is_inherited(path))
-        ]
-    return []
 
 
 def is_within(path: str, section: str) -> bool:
@@ -298,10 +288,6 @@ def scenarios() -> dict[str, tuple[About, Config]]:
     return {name: (About(**about), build_config(name)) for name, about in descriptions.items() if about}
 
 
-def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
-    return any(path.startswith(f"{override}.") for override in overrides)
-
-
 def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
     """Return a copy of ``data`` with ``overrides`` applied. The overrides are keyed by dotted path.
 
@@ -317,13 +303,13 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result: dict[str, Any] = plain_settings(data)
-    replaced = {
-        path for path in _OPTIONS.values() if path in overrides and overrides[path] != _raw_value(data, path)
-    }
     for path, value in overrides.items():
-        old = _raw_value(result, path) if path in _OPTIONS and _OPTIONS[path] not in replaced else None
-        is_merged = isinstance(old, Mapping) and isinstance(value, Mapping) and value
-        _set_path(result, path, {**old, **value} if is_merged else value)
+        code, old = _OPTIONS.get(path), _raw_value(result, path)
+        has_same_code = code and overrides.get(code) in (None, _raw_value(data, code))
+        if has_same_code and isinstance(old, Mapping) and isinstance(value, Mapping) and value:
+            _set_path(result, path, {**old, **value})
+        else:
+            _set_path(result, path, value)
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
         if overrides.get(name) is not None and other not in overrides:
             section, _, key = other.partition(".")

@@ -227,14 +227,7 @@ class LoadedConfig(_ObservedDict):
         return LoadedConfig, (dict(self), self._explicit, self._edited)
 
     def _derive(self) -> tuple[Config, dict[str, str]]:
-        """Compute the effective configuration from the values that the user set.
-
-        Some of those values may have no effect because of other settings. Such values are ignored.
-
-        Returns:
-            The configuration, and a dict of the ignored settings. The dict maps each setting's dotted path to
-            the reason why it is ignored.
-        """
+        """Return `settled` of the values that the user set."""
         explicit = dict(self._explicit)
         if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
             explicit["training.factored_credit"] = False

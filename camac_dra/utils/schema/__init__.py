@@ -192,9 +192,8 @@ class Config(Section):
             self._factor_dqn_by_resource()
         ignored |= self._settle_optimizer() | self._settle_edges()
         for condition in If:
-            for path, reason in ({} if self._is_open(condition) else self._unused(condition)).items():
-                ignored[path] = reason
-                self._set(path, self.default_at(path))
+            for path in () if self._is_open(condition) else self._unused(condition):
+                ignored |= self._reset(path, condition.path)
         if built_in:
             self._apply_protocol_defaults()
             ignored |= self._settle_objective()
@@ -227,9 +226,8 @@ class Config(Section):
 
     def _settle_optimizer(self) -> dict[str, str]:
         """Reset an optimiser that only this project's trainer has if RLlib trains, and return the reason."""
-        if self.training.trainer == "own" or self.training.optimizer in ("adam", "muon"):
-            return {}
-        return self._reset("training.optimizer", "training.trainer")
+        is_supported = self.training.trainer == "own" or self.training.optimizer in ("adam", "muon")
+        return {} if is_supported else self._reset("training.optimizer", "training.trainer")
 
     def _settle_neighbours(self) -> dict[str, str]:
         """Reset a third-party environment's topology unless the network reads it, and return the reasons.
@@ -247,13 +245,9 @@ class Config(Section):
                 raise ContradictionError(problems)
             return {}
         remedy = "environment.observation_type graph" if custom else "attention, gnn or communication"
-        ignored = {}
-        for path in (f"environment.{name}" for name in NEIGHBOUR_SETTINGS):
-            if not self._is_default(path):
-                reason = self.without_effect(path, "environment.factory")
-                ignored[path] = f"{reason} and model.type {self.model.type!r}. Neighbours need {remedy}"
-                self._set(path, self.default_at(path))
-        return ignored
+        hint = f"and model.type {self.model.type!r}. Neighbours need {remedy}"
+        resets = [self._reset(f"environment.{name}", "environment.factory") for name in NEIGHBOUR_SETTINGS]
+        return {path: f"{reason} {hint}" for reset in resets for path, reason in reset.items()}
 
     def _unused(self, condition: If) -> dict[str, str]:
         """Return the reason, by path, for each changed setting that needs ``condition`` while it fails."""
@@ -389,24 +383,15 @@ class Config(Section):
                 self._set(name, self.value_at(other))
 
     def _clear_agreement(self) -> dict[str, str]:
-        """Reset ``environment.agreement`` to None if the user has set ``coordination.protocol``.
-
-        An explicit protocol overrides ``environment.agreement``, even if the protocol is ``none``.
-
-        Returns:
-            ``{"environment.agreement": warning}`` if the discarded value conflicts with the
-            ``coordination`` section, and an empty dict otherwise.
-        """
-        path = "environment.agreement"
+        """Let an explicit ``coordination.protocol``, even ``none``, replace ``environment.agreement``."""
         coordination = self.coordination
-        given = self.environment.agreement
-        agrees = coordination.protocol != "none"
-        if given is None or "protocol" not in coordination.model_fields_set:
+        if "protocol" not in coordination.model_fields_set:
             return {}
-        governor = "coordination.objective" if agrees else "coordination.protocol"
-        ignored = {path: self.without_effect(path, governor)}
-        self._set(path, None)
-        return {} if agrees and given == coordination.objective else ignored
+        if coordination.protocol == "none":
+            return self._reset("environment.agreement", "coordination.protocol")
+        is_same = self.environment.agreement == coordination.objective
+        ignored = self._reset("environment.agreement", "coordination.objective")
+        return {} if is_same else ignored
 
     def _is_default(self, path: str) -> bool:
         return bool(self.value_at(path) == self.default_at(path))

@@ -146,8 +146,7 @@ def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **ch
     Args:
         default: the default value, or a function that returns the default value.
         meaning: the description of the setting.
-        when: the conditions under which the setting has an effect. If any condition fails, the setting is
-            reset to its default, with a warning.
+        when: the conditions under which the setting has an effect. See `If`.
         resumable: whether the setting may change when a run is resumed.
         checks: further arguments of `pydantic.Field`.
     """
