@@ -37,6 +37,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.env_context import in_worker
+from camac_dra.environment.foreign.mask_sources import check_observed_masks
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
 from camac_dra.rllib.critics import has_centralized_critic
@@ -322,6 +323,9 @@ class ArrayEnvRunner(ReportingEnvRunner):
         """Start new episodes in all environments. As in RLlib, seeded evaluations play the same ones."""
         repeats = self.config.in_evaluation and self.config.seed is not None and needs_reset(self)
         self._observations = self.env.reset(self._env_seed if repeats else None).copy()  # (B, N, ...)
+        if not is_vectorized(self.config.env):  # a reset shows the masks in the infos
+            check_observed_masks(self.env.core.spaces, self.env.core.masked_agents)
+            self.check()
         if self._credit is not None:
             self._credit.reset()
         hooks = [callback.on_episode_end for callback in runner_callbacks(self)]

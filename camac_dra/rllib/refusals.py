@@ -116,9 +116,9 @@ def check_module(name: str, module: Any, parent: MultiRLModule, config: Algorith
     if module.is_stateful():  # the hidden state would be stored in RLlib's episode objects
         raise CapabilityError(RECURRENT_UNSUPPORTED)
     ignores_masks = not is_vectorized(config.env) and type(module) not in MODULES.values()
-    if ignores_masks and core.spaces.masked:
+    if ignores_masks and (core.spaces.masked or (core.masked_agents and _fits_any_space(module))):
         raise CapabilityError(
-            f"rl_module_spec: {type(module).__name__} would not see the action masks in the observations. "
+            f"rl_module_spec: {type(module).__name__} would not see the action masks. "
             "Build the policy with network_spec"
         )
     if not is_vectorized(config.env) and not _fits_any_space(module) and not _keeps_spaces(core.spaces):

@@ -243,6 +243,17 @@ def test_rllibs_default_network_trains_unless_it_would_miss_masks(build: Build) 
         ArrayEnvRunner(config=with_default_network(Matching))
 
 
+def test_rllibs_default_network_is_refused_if_the_infos_have_masks() -> None:
+    class Masked(MultiAgentCartPole):
+        def reset(self, **options: Any) -> Any:
+            return super().reset(**options)[0], {0: {"legal_actions": [1]}}
+
+    config = PPOArrays().environment(Masked).env_runners(num_env_runners=0)
+    config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
+    with pytest.raises(CapabilityError, match="would not see the action masks"):
+        ArrayEnvRunner(config=config).sample(num_timesteps=1)
+
+
 def test_rllibs_default_network_is_refused_if_it_would_choose_padding() -> None:
     class Uneven(Scripted):
         def __init__(self, config: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from operator import length_hint
 from typing import Any
 
 import numpy as np
@@ -39,7 +40,7 @@ def agent_part(value: Any, names: Sequence[Hashable], index: int, space: spaces.
     """Return an agent's entry if ``value`` is keyed by agent or has a row for each, and else ``value``."""
     if isinstance(value, Mapping):
         return value.get(names[index]) if value.keys() & names else value
-    has_rows = np.iterable(value) and len(value) == len(names) and all(map(np.iterable, value))
+    has_rows = length_hint(value) == len(names) and all(map(np.iterable, value))
     return value[index] if has_rows and split_mask(space, value) is None else value
 
 
@@ -49,7 +50,7 @@ def as_mask(key: str, value: Any, space: spaces.Space[Any]) -> Any:
     Raises:
         ConfigurationError: ``value`` has neither form, or its meaning is unclear.
     """
-    if not choices(space) or not np.iterable(value) or not len(value):
+    if not choices(space) or not length_hint(value):
         return None
     parts = split_mask(space, value)
     is_flags = parts is not None and all(np.isin(part, (0, 1)).all() for part in parts)
@@ -69,7 +70,7 @@ def _listed_actions(value: Any, space: spaces.Space[Any]) -> np.ndarray | None:
     numbers = to_real_array(list(value))
     if not isinstance(space, spaces.Discrete) or numbers is None or numbers.dtype.kind not in "iu":
         return None
-    mask = np.isin(space.start + np.arange(space.n), numbers)
+    mask = np.isin(np.arange(int(space.n)) + space.start, numbers)
     return mask if numbers.shape == (mask.sum(),) else None
 
 
