@@ -458,7 +458,7 @@ class JointPolicy:
             row = self._with_neighbours(self.team, index, row, neighbours)
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
-        elif self._lacks_mask(observation, agent_id):
+        elif spaces is not None and self._lacks_mask(observation, agent_id, spaces):
             raise ModelError(
                 "the agent was trained with action masks, so act needs one. Pass it as action_mask, or pass "
                 f"the whole observation if that has an {MASK!r}"
@@ -489,17 +489,13 @@ class JointPolicy:
                 present[0, other] = True
         return team.network_inputs(rows, present=present)[0, index]
 
-    def _lacks_mask(self, observation: Any, agent_id: Hashable | None) -> bool:
+    def _lacks_mask(self, observation: Any, agent_id: Hashable | None, spaces: AgentSpaces) -> bool:
         """Return whether the agent had masks in training, and its observation holds none."""
-        team = self.team
-        if (
-            team is None
-            or team.own_spaces is None
-            or (isinstance(observation, Mapping) and MASK in observation)
-        ):
-            return False
-        had_masks = bool(team.masked_agents) if agent_id is None else str(agent_id) in team.masked_agents
-        return had_masks or (team.own_spaces.masked and not isinstance(observation, Mapping))
+        masked = () if self.team is None else self.team.masked_agents
+        had_masks = bool(masked) if agent_id is None else str(agent_id) in masked
+        if isinstance(observation, Mapping):
+            return had_masks and MASK not in observation
+        return had_masks or spaces.masked
 
     def _to_network_input(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
@@ -521,11 +517,9 @@ class JointPolicy:
     def _combine_masks(
         self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
     ) -> np.ndarray:
-        """Return a mask of the actions that both ``possible`` and ``action_mask`` allow.
+        """Return the mask, in the common space, of the actions that both masks allow.
 
-        Agents with different action spaces are mapped onto one common action space, which the network uses.
-        ``possible`` and the result are masks over that common space. ``action_mask``, which the user
-        supplies, may be a mask over either the common space or the agent's own.
+        ``action_mask`` is the user's, in the common space or the agent's own.
         """
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)

@@ -241,7 +241,6 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
     [
         ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": np.nan}}}, 4.0, "reward of 'b' .* counts as 0"),
         ({1: {"rewards": {"a": 1.0}}, 2: {"rewards": {"b": 1.0}}}, 4.0, "'b' acted but has no entry"),
-        ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is a string"),
         ({3: {"observations": {}}}, 6.0, "'a' was truncated without a final observation"),
         ({1: B_LEAVES | {"observations": {"a": [0, 0], "b": 0}}}, 4.0, "absent agent 'b' does not match"),
         (
@@ -273,6 +272,7 @@ def test_recoverable_api_violations_produce_a_single_warning(
         ({1: B_LEAVES | {"observations": {"a": [0, 0]}}, 2: {"rewards": {"a": 1.0, "b": 0}}}, 4.0),
         ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 9.0),
         ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 0.0}}}, 6.0),
+        ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0),
         ({1: {"truncations": {"a": True, "b": True, "team": True}}}, 2.0),
         ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 8.0),
         ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),

@@ -39,11 +39,7 @@ SIMPLEX_GAIN = 2.0  # on the logits of shares, so that an untrained policy cover
 def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
     """Return a one-dimensional float32 Box with the bounds that all the given ``boxes`` share.
 
-    Return None in any of these cases:
-
-    - The boxes are not all equal.
-    - The distance between their lower and upper bounds overflows float32.
-    - Rounding to float32 would shift a bound noticeably.
+    Return None if they differ, or if float32 cannot hold their range or their bounds accurately.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         if any(space != boxes[0] for space in boxes):
@@ -128,10 +124,8 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
     size = math.prod(space.shape)
     components = actions[:, :size]
     if isinstance(space, spaces.MultiDiscrete):
-        converted = (np.where(components < space.nvec.ravel(), components, 0) + space.start.ravel()).astype(
-            space.dtype
-        )
-    elif space.dtype == components.dtype == np.float32 and not unit_scale:
+        return _to_leaf(space, components)
+    if space.dtype == components.dtype == np.float32 and not unit_scale:
         converted = np.minimum(np.maximum(components, space.low.ravel()), space.high.ravel())
     else:
         converted = _clip_to_space(space, _from_unit_scale(space, components) if unit_scale else components)

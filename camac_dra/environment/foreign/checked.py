@@ -28,9 +28,9 @@ from camac_dra.environment.foreign.gymnasium_envs import (
     GymnasiumEnvironment,
 )
 from camac_dra.environment.foreign.mask_sources import (
+    MASK_METHODS,
     agent_part,
     as_mask,
-    find_mask_method,
     mask_entries,
 )
 from camac_dra.environment.foreign.seeding import OwnGenerators
@@ -104,7 +104,7 @@ def remove_redundant_wrappers(env: Any) -> None:
             env.aec_env = env.aec_env.env
         env.aec_env.last = partial(env.aec_env.last, observe=False)
         env.aec_env.observe = partial(_observe_copy, env.aec_env.observe)
-        env.aec_env.step = partial(_checked_turn, env.aec_env.step, env.unwrapped, set(env.possible_agents))
+        env.aec_env.step = partial(_checked_turn, env.aec_env.step, env.aec_env, set(env.possible_agents))
 
 
 def close_environment(env: Any) -> None:
@@ -182,7 +182,9 @@ class CheckedEnvironment:
         self.masks = None if spaces.masks is None else spaces.masks.copy()
         self.masked_agents: set[Hashable] = set()
         inner = env.env if isinstance(env, GymnasiumEnvironment) else getattr(env, "aec_env", None)
-        self._mask_method = find_mask_method(env, inner, getattr(env, "unwrapped", None))
+        layers = env, inner, getattr(env, "unwrapped", None)
+        methods = (getattr(layer, name, None) for layer in layers for name in MASK_METHODS)
+        self._mask_method = next(filter(callable, methods), None)
         self._generators = OwnGenerators(env)
         self._spaces = spaces
         self._max_steps = max_steps
@@ -345,8 +347,6 @@ class CheckedEnvironment:
             raise ConfigurationError(
                 f"the reward of {name!r} must be one finite float32 number, got {describe_value(reward)}"
             )
-        if isinstance(reward, str):
-            self._warn("text", f"the reward of {name!r} is a string; it is converted to a number")
         return number
 
     def _add_other_rewards(self, earned: list[float], rewards: ByAgent, playing: Set[Hashable]) -> None:
@@ -406,14 +406,9 @@ class CheckedEnvironment:
     # Observations
 
     def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
-        """Update the stored observations and action masks from the environment's latest result.
+        """Update the stored observations and masks, which ``acting`` and truncated (``cut``) agents need.
 
-        An agent without a new observation keeps its old one. Keys that do not name an agent are skipped,
-        since PettingZoo allows extra keys.
-
-        Args:
-            acting: the agents that act in the next step. Their policies need their observations.
-            cut: the agents that were just truncated. Their observations are needed to bootstrap values.
+        An agent without a new observation keeps its old one. PettingZoo allows keys that name no agent.
         """
         may_be_plain = self._spaces.keeps_observations and not (self.masked_agents or self._mask_method)
         if not may_be_plain or self._common_masks() or not self._copy_observations():
@@ -562,8 +557,7 @@ def _unknown_key_error(label: str, key: Hashable, names: list[Hashable]) -> Conf
 def _check_mapping(label: str, part: Any) -> ByAgent:
     """Check that ``part``, one element of the tuple from ``reset`` or ``step``, is a mapping, and return it.
 
-    ``label`` names the element, such as "rewards". Only the "infos" element may instead be an empty value,
-    such as None. An empty dict is then returned.
+    ``label`` names the element. Empty "infos", such as None, become an empty dict.
     """
     if isinstance(part, Mapping):
         return part

@@ -178,7 +178,7 @@ class DictEnvironment(GymnasiumEnvironment):
         if not self.agents:
             observations, self._early_rewards, _, _, infos = self.step({})
             self._early_infos = copy_data(infos.get(MERGED_STEPS, [infos]))
-        return observations, _with_masks(infos)
+        return observations, infos
 
     def step(self, actions: ByAgent) -> Any:
         """Advance until an agent must act or the episode ends. An agent may be done, and have returned."""
@@ -236,7 +236,7 @@ class DictEnvironment(GymnasiumEnvironment):
         for agent, reward in self._rewards(paid).items():
             rewards[agent] = rewards[agent] + reward if agent in rewards else reward
         observations.update(observed)
-        infos.update(_with_masks(info))
+        infos.update(info or {})
         self._update_agents(observed, terminated, truncated)
         for flags, latest in ((terminations, terminated), (truncations, truncated)):
             flags.update({key: flag for key, flag in _flags(latest).items() if not flags.get(key)})
@@ -328,13 +328,6 @@ def _starts_with_dict(result: Any, length: int) -> bool:
 
 def _flags(flags: Any) -> ByAgent:
     return dict(flags) if isinstance(flags, Mapping) else {ALL_AGENTS: flags}
-
-
-def _with_masks(infos: Any) -> Any:
-    """Return the infos, after moving the entries of a top-level ``action_mask`` to their agents."""
-    if not isinstance(infos, Mapping) or not isinstance(infos.get(MASK), Mapping):
-        return infos or {}
-    return {**infos, **{agent: {**infos.get(agent, {}), MASK: mask} for agent, mask in infos[MASK].items()}}
 
 
 def _agent_spaces(space: Any) -> Sequence[spaces.Space[Any]]:

@@ -90,8 +90,7 @@ class Instance(CheckedEnvironment):
                 plays = seed is not None or not recipe.isolated
                 env = as_parallel(recipe.factory(index if plays else None), recipe.max_steps)
             except ConfigurationError as error:
-                _suggest_own_process(error, any(other._recipe is recipe for other in Instance._open))
-                _suggest_remainder(error, recipe)
+                self._add_advice(error, any(other._recipe is recipe for other in Instance._open))
                 raise
             self.spaces = recipe.spaces or _read_spaces(env)
             super().__init__(env, self.spaces, recipe.max_steps)
@@ -125,7 +124,7 @@ class Instance(CheckedEnvironment):
             with self._recipe.randomness(seed, 0):
                 super().reset(seed)
         except ConfigurationError as error:
-            self._add_advice(error)
+            self._add_advice(error, self._events_seen != Instance._events)
             raise
         self._count_event()
 
@@ -137,7 +136,7 @@ class Instance(CheckedEnvironment):
             with self._recipe.randomness(self.seed, self.steps + 1):
                 return super().step(actions)
         except ConfigurationError as error:
-            self._add_advice(error)
+            self._add_advice(error, self._events_seen != Instance._events)
             raise
         finally:
             self._events_seen = Instance._events
@@ -172,10 +171,19 @@ class Instance(CheckedEnvironment):
             if self.seed is not None:
                 warn_once(f"{SETTING}: {call_failed(self.env, 'close', error)}")
 
-    def _add_advice(self, error: ConfigurationError) -> None:
-        """Extend the message of an exception from the simulator's ``reset`` or ``step``."""
-        _suggest_own_process(error, self._events_seen != Instance._events)
-        _suggest_remainder(error, self._recipe)
+    def _add_advice(self, error: ConfigurationError, is_disturbed: bool) -> None:
+        """Extend the message of a simulator's exception, if another instance or its index may cause it."""
+        cause = error.__cause__
+        if is_disturbed and cause is not None:
+            error.args = (
+                f"{error}. If the simulator allows only one instance per process, set "
+                "environment.own_process",
+            )
+        if self._recipe.has_reserved_indices and isinstance(cause, LookupError | FileNotFoundError):
+            error.args = (
+                f"{error}. If it looks up its vector_index, take a remainder: outside training, that index "
+                f"starts at {RESERVED.start}",
+            )
 
     def _count_event(self) -> None:
         Instance._events += 1
@@ -189,23 +197,6 @@ def preserved_shared_generators() -> Iterator[None]:
         for generator in (generator for each in Instance._classes for generator in shared_generators(each)):
             stack.enter_context(preserved(generator))
         yield
-
-
-def _suggest_own_process(error: ConfigurationError, disturbed: bool) -> None:
-    """Extend the message of a simulator's own exception, if another instance may have caused it."""
-    if disturbed and error.__cause__ is not None:
-        error.args = (
-            f"{error}. If the simulator allows only one instance per process, set environment.own_process",
-        )
-
-
-def _suggest_remainder(error: ConfigurationError, recipe: Recipe) -> None:
-    """Extend the message of a failed lookup, if the instance's ``vector_index`` may have caused it."""
-    if recipe.has_reserved_indices and isinstance(error.__cause__, LookupError | FileNotFoundError):
-        error.args = (
-            f"{error}. If it looks up its vector_index, take a remainder: outside training, that index "
-            f"starts at {RESERVED.start}",
-        )
 
 
 def _read_spaces(env: Any) -> CommonSpaces:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Mapping, Sequence
 from operator import length_hint
 from typing import Any
 
@@ -21,12 +21,7 @@ MASK_NAMES = frozenset(
     for kind in ("avail", "available", "legal", "valid")
     for noun in ("actions", "moves", "action_mask", "actions_mask")
 ).union((MASK, "action_masks", "valid_avail_actions_mask"), _UNCLEAR)
-_METHODS = (MASK, "action_masks", "get_action_mask", "get_action_masks", "get_avail_actions")
-
-
-def find_mask_method(*layers: Any) -> Callable[..., Any] | None:
-    """Return the first method of an environment's ``layers`` that is named as one that returns masks."""
-    return next(filter(callable, (getattr(env, name, None) for env in layers for name in _METHODS)), None)
+MASK_METHODS = (MASK, "action_masks", "get_action_mask", "get_action_masks", "get_avail_actions")
 
 
 def mask_entries(container: Any) -> list[tuple[str, Any]]:

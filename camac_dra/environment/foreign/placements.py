@@ -9,7 +9,6 @@ same episode at the same time.
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import cache
 
 from camac_dra.environment.foreign.env_context import Placement
 
@@ -25,6 +24,7 @@ def _numbered(first: int, count: int) -> Placements:
     return tuple(Placement(vector_index=index) for index in RESERVED[first : first + count])
 
 
+_EPISODES = _numbered(0, NUM_EPISODE_INDICES), _numbered(NUM_EPISODE_INDICES, NUM_EPISODE_INDICES)
 CHECKS = _numbered(2 * NUM_EPISODE_INDICES, 2)  # which the main process runs one after another
 REPLAY_CHECK = _numbered(2 * NUM_EPISODE_INDICES + 2, 2)  # which a worker may run beside them
 (KEPT_FOR_SPACES,) = _numbered(2 * NUM_EPISODE_INDICES + 4, 1)  # stays open beside the instances for reuse
@@ -35,12 +35,7 @@ def episode_placements(seed: int) -> Placements:
 
     The seeds of the test and of validation are consecutive, so their episodes get different indices.
     """
-    return _episode_block(seed % 2)
-
-
-@cache
-def _episode_block(number: int) -> Placements:
-    return _numbered(number * NUM_EPISODE_INDICES, NUM_EPISODE_INDICES)
+    return _EPISODES[seed % 2]
 
 
 def training_placement(worker: Placement, index: int) -> Placement:

@@ -11,6 +11,7 @@ from contextlib import contextmanager
 from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 from numpy.random import bit_generator
@@ -73,22 +74,12 @@ def seeded_process(seed: int, step: int, shared: Iterable[Any] = ()) -> Iterator
     def seed_from_source(self: random.Random, a: Any = None, version: int = 2) -> None:
         python_seed(self, source.getrandbits(64) if a is None else a, version)
 
-    # NumPy's SeedSequence(None) calls its module's ``randbits``.
+    # NumPy's SeedSequence(None) calls its module's ``randbits``, which a later NumPy may not have.
     with (
-        _replaced(bit_generator, "randbits", source.getrandbits),
-        _replaced(random.Random, "seed", seed_from_source),
+        patch.object(bit_generator, "randbits", source.getrandbits, create=True),
+        patch.object(random.Random, "seed", seed_from_source),
     ):
         yield
-
-
-@contextmanager
-def _replaced(owner: Any, name: str, value: Any) -> Iterator[None]:
-    original = getattr(owner, name, None)  # a later NumPy may not have it
-    setattr(owner, name, value)
-    try:
-        yield
-    finally:
-        setattr(owner, name, original)
 
 
 def _reseed(generators: Iterable[Any], source: random.Random) -> None:
