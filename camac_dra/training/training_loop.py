@@ -24,7 +24,6 @@ from camac_dra.training.evaluation.overview import plan_preview, preview_due
 from camac_dra.training.evaluation.progress import validation_progress
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import Champion
-from camac_dra.training.evaluation.third_party.own_end import check_payoff
 from camac_dra.training.evaluation.third_party.reuse import close_kept_instances
 from camac_dra.training.evaluation.workers.spreading import Planned, leaves_workers_idle, spreading
 from camac_dra.training.global_generators import (
@@ -408,7 +407,7 @@ class TrainingLoop:
                 del episode[key]
         if not before["episodes"]:
             with suppress(OutOfTimeError):
-                check_payoff(self.config.environment, episodes)
+                self.task.check_payoff(episodes)
         rate = (counters["agent_steps"] - before["agent_steps"]) / (time.perf_counter() - started)
         row = iteration_row(result, counters, episodes)
         self.history.add_iteration(row, episodes)

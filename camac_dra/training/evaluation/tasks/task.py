@@ -143,6 +143,9 @@ class Task(ABC):
     def check_episodes(self) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if validation cannot rank a new run's checkpoints."""
 
+    def check_payoff(self, episodes: Sequence[Mapping[str, float]]) -> None:  # noqa: B027 (optional)
+        """Raise ``ConfigurationError`` if the first training ``episodes`` all stop before their payoff."""
+
     def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
         """Return a warning if ``max_episode_length`` has cut off ``episodes``, which it calls ``name``.
 

@@ -88,6 +88,12 @@ class ThirdPartyTask(Task):
         check_metrics(self.config.environment.for_validation())
         check_repeats(self.config, allows_one_start=self.allows_one_start)
 
+    def check_payoff(self, episodes: Sequence[Mapping[str, float]]) -> None:
+        """Look for a payoff beyond ``max_episode_length``, if all ``episodes`` were cut off."""
+        from camac_dra.training.evaluation.third_party.own_end import check_payoff
+
+        check_payoff(self.config.environment, episodes)
+
     def describe_cut_off(self, episodes: Sequence[Mapping[str, float]], name: str) -> str | None:
         """Return a warning if ``episodes`` were cut off, unless the environment seems endless."""
         from camac_dra.training.evaluation.third_party.own_end import find_cut_off
