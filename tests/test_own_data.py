@@ -130,7 +130,11 @@ def test_the_optimum_counts_only_the_gpus_that_pods_accept():
     Path("hosts.csv").write_text("cpu_milli,memory_mib,gpu,model\n64000,65536,2,A100\n64000,65536,6,T4\n")
     Path("pods.csv").write_text(f"{PODS},gpu_spec,count\n100,128,1,1000,A100,7\n100,128,1,1000,,1\n")
     files = {"hosts": "hosts.csv", "pods": "pods.csv"}
-    settings = {OPTIONS: files, "environment.num_agents": 2, "environment.max_episode_length": 8}
+    settings = {
+        OPTIONS: {**files, "variety": 0.0},
+        "environment.num_agents": 2,
+        "environment.max_episode_length": 8,
+    }
     config = build_config("cloud", settings)
     optimum = solve_oracle(record_episodes(config.environment, 4, 0)).efficiency
     result = evaluate(make_heuristic("fgd", config), config, 4, 0)

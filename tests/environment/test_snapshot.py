@@ -111,6 +111,7 @@ def test_restored_environment_continues_identically_after_a_topology_change(
         num_agents=6,
         observation_type=observation_type,
         topology="ring",
+        max_neighbors=2 if observation_type == "graph" else None,
         message_delay=delay,
         message_loss=loss,
     )

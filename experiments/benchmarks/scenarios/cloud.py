@@ -58,7 +58,9 @@ LONG_TRAINING = (  # the settings that the policies for the published cluster ta
 def published_config(folder: Path, trace: str) -> EnvironmentConfig:
     """Return the configuration of the published cluster, with the pods of the given trace."""
     files = {"hosts": str(folder / HOSTS), "pods": str(folder / PODS.format(trace))}
-    return build_config(CONFIG, {"environment.dynamics.options": files}, "full").environment
+    return build_config(
+        CONFIG, {"environment.dynamics.options": {**files, "variety": 0.0}}, "full"
+    ).environment
 
 
 def measure_allocation(policy: RequestPolicy, problem: EnvironmentConfig) -> float:

@@ -24,7 +24,7 @@ PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli"
 
 def problem(options: dict[str, Any] | None = None, **settings: Any) -> EnvironmentConfig:
     small = {"num_agents": 12, "max_episode_length": 100, "action_type": "discrete"}
-    changes = {**small, "dynamics.options": options or {}, **settings}
+    changes = {**small, "dynamics.options": {"variety": 0.0, **(options or {})}, **settings}
     given = {f"environment.{name}": value for name, value in changes.items()}
     return build_config("rllib_configs/cloud.yaml", given).environment
 
