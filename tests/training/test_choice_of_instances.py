@@ -96,7 +96,8 @@ def test_new_episodes_of_a_resumed_run_go_on_in_the_file(orders: str, num_batche
 @pytest.mark.parametrize("algorithm", ["AuctionPPO", "PPO"])
 def test_a_resumed_rllib_run_goes_on_in_the_file(ray_session, orders, tmp_path, algorithm) -> None:
     settings = {
-        "environment.dynamics.options": {"orders": orders},
+        "environment.dynamics.options": {},
+        "environment.dynamics.options.orders": orders,
         "training.algorithm": algorithm,
         "training.total_envs": 4,
         "training.num_episodes": 4,

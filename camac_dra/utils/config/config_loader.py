@@ -333,7 +333,7 @@ def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
             raise ConfigurationError(
                 f"--{path}: cannot be set, because {walked} is {section!r} rather than a mapping of settings"
             )
-    section[last] = value
+    section[last] = copy.copy(value) if isinstance(value, dict) else value  # a later path may lead into it
 
 
 def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:

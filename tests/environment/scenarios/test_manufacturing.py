@@ -30,7 +30,8 @@ def problem(orders: int, machines: int, steps: int | None = None, /, **options: 
         "environment.num_resources": machines,
         "environment.resource_limits": {f"machine_{m}": 1 for m in range(machines)},
         "environment.max_episode_length": steps or orders * machines,
-        "environment.dynamics.options": options,
+        "environment.dynamics.options": {},
+        **{f"environment.dynamics.options.{name}": value for name, value in options.items()},
     }
     return build_config("rllib_configs/manufacturing.yaml", overrides).environment
 
