@@ -51,7 +51,7 @@ def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> De
     ("protocol", "processes"), [("none", 1), ("centralized", 2), ("distributed_consensus", 2)]
 )
 def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, processes: int) -> None:
-    config = make_config(protocol, objective="max_weight")
+    config = make_config(protocol, objective="proportional" if protocol == "none" else "max_weight")
     policy = make_policy(config)
     env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
     env.reset(3)

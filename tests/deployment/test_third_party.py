@@ -481,7 +481,7 @@ def test_a_failing_plant_ends_with_a_summary_and_an_error(run, tmp_path, capsys)
                 "--shadow",
                 "--evict",
                 "--quorum 0.5",
-                "--protocol gossip",
+                "--protocol none",
                 "--price prices.csv",
                 "--policy greedy",
             )
