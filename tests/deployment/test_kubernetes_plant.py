@@ -123,16 +123,15 @@ def test_measured_pod_usage_matches_the_usage_in_the_quota_status(teams: list[Te
 
 
 @pytest.mark.slow
-def test_no_new_pod_starts_while_running_pods_exceed_the_capacity(teams, start: Start, caplog) -> None:
+def test_no_new_pod_starts_while_running_pods_exceed_the_capacity(teams, start: Start) -> None:
     search, ads = teams
     search.run("deployments", "web", 1, replicas=5)
     ads.run("deployments", "web", 1, replicas=1)
     eventually(lambda: (search.held(), ads.held()) == (5.0, 1.0))
     plant = start(cpu=4.0)
-    assert plant.incidents() == {"pods held more cpu than the capacity": 1}
+    assert plant.watch().over_capacity
     decide_until(plant, lambda: search.quota() and ads.quota())
     assert (cpu_quota(search), cpu_quota(ads)) == (3.0, 0.0), "not even a replacement fits"
-    assert caplog.text.count("Pods have requested 6 cpu in total, but the capacity is 4") == 1
     with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
         assert deployment.run(2).over_capacity == 2
     ads.patch("deployments/web", {"spec": {"replicas": 4}})

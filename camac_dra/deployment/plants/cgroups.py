@@ -90,10 +90,7 @@ class CgroupPlant(MeasuredPlant):
         super().__init__(config, interval)
 
     def measure(self) -> Measurement:
-        """Return each control group's usage and demand since the previous measurement.
-
-        If a control group no longer exists, its usage and demand are 0.
-        """
+        """Return each group's usage and demand since the previous measurement; 0 if it was removed."""
         now = time.monotonic()
         counters = np.array([self._read_counters(group) for group in self._groups])
         rates = np.maximum(counters - self._counters, 0.0) / max(now - self._measured_at, 1e-3)  # (N, 5)
@@ -139,11 +136,7 @@ class CgroupPlant(MeasuredPlant):
                 raise _taken_error(group) from None
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Enforce the grants by setting the control groups' limits.
-
-        Limits that exceed their grants are lowered first. The other limits are then raised towards their
-        grants, as far as the shared capacity allows.
-        """
+        """Lower the limits that exceed their grants, and then raise the others within the capacity."""
         with self._lock:
             if self._closed:
                 raise PlantError("cannot set control group limits, because the plant is closed")
@@ -166,11 +159,7 @@ class CgroupPlant(MeasuredPlant):
                 guard.finish()
 
     def _read_original_limits(self) -> None:
-        """Read the limits that each control group had before any `deploy` run changed them.
-
-        Usually these are the group's current limits. However, an earlier run may have been killed before it
-        could restore them. In that case, they are read from the backup that the earlier run saved.
-        """
+        """Read each group's limits from before any `deploy`: a killed run's backup, or the current ones."""
         self._original = {
             str(group): {file: _read(group / file) or "max" for file in self._files}
             | _read_saved_limits(group)[1]
@@ -188,11 +177,7 @@ class CgroupPlant(MeasuredPlant):
             )
 
     def _take_ownership(self) -> None:
-        """Mark each control group as managed by this deployment, and back up the group's original limits.
-
-        The first call also starts a watchdog process (a `Guard`), which restores those limits if the
-        deployment dies.
-        """
+        """Back up each group's original limits as this run's. The first call starts a `Guard`."""
         first = self._guard is None
         if first:
             self.check_writable()
@@ -223,10 +208,7 @@ class CgroupPlant(MeasuredPlant):
         return capacity.raise_limits(safe, targets, np.maximum(safe, held), range(len(limits)))
 
     def _write_limits(self, limits: np.ndarray, before: np.ndarray) -> None:
-        """Write the changed limits to the control groups' files.
-
-        ``limits`` (N, R) holds the new values, and ``before`` holds the previous ones.
-        """
+        """Write the ``limits`` (N, R) that differ from those ``before``."""
         for row, column in np.argwhere(limits != before):
             amount = limits[row, column]
             file = self._files[column]
@@ -276,10 +258,7 @@ def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
 
 
 def clean(folder: str) -> list[str]:
-    """Restore the original limits of all control groups below ``folder`` that a deployment has changed.
-
-    Returns the paths of those groups.
-    """
+    """Restore the groups below ``folder`` that a deployment has changed, and return their paths."""
     _check_linux()
     if not folder or not Path(folder).is_dir():
         raise PlantError(f"the control group folder {folder!r} does not exist")
@@ -319,11 +298,7 @@ def _check_arguments(groups: list[Path], resources: list[str], interval: float) 
 
 
 def _read_saved_limits(group: Path) -> tuple[str, dict[str, str]]:
-    """Read the backup that a deployment made of a control group's original limits.
-
-    Returns the ID of that deployment, and the limits. The limits are keyed by the name of their control file,
-    such as ``cpu.max``. Both values are empty if the group has no backup.
-    """
+    """Return the run that backed up a group's limits, and the limits by file; both empty if none did."""
     for read in (lambda: _backup_file(group).read_bytes(), lambda: os.getxattr(group, XATTR)):  # type: ignore[attr-defined]
         with contextlib.suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
             saved = json.loads(read())
@@ -358,10 +333,7 @@ def _working_set(group: Path) -> float:
 
 
 def _read_pressure(path: Path) -> float:
-    """Return the total seconds during which at least one process of a group was stalled on a resource.
-
-    Returns NaN if the kernel does not report this time.
-    """
+    """Return the total seconds for which some process was stalled, or NaN if the kernel does not say."""
     try:
         return 1e-6 * int(path.read_text().partition("total=")[2].split()[0])
     except (OSError, ValueError, IndexError):  # a kernel booted without PSI has the file, but reading fails

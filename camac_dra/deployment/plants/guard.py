@@ -47,7 +47,9 @@ class Guard:
                 **_DETACHED,
             )
             self._wait_until_ready()
-            self._send([undo.__module__, undo.__name__, arguments])
+            assert self._process.stdin is not None
+            self._process.stdin.write(f"{json.dumps([undo.__module__, undo.__name__, arguments])}\n".encode())
+            self._process.stdin.flush()
         except OSError as error:
             raise PlantError(
                 f"could not start the background process that removes the resource limits if the deployment "
@@ -89,11 +91,6 @@ class Guard:
                 f"the Python process ({sys.executable}) exited during startup or was not ready within "
                 f"{_TIMEOUT:g} s"
             )
-
-    def _send(self, job: list[Any]) -> None:
-        assert self._process.stdin is not None
-        self._process.stdin.write(f"{json.dumps(job)}\n".encode())
-        self._process.stdin.flush()
 
     def _stop(self) -> None:
         self._process.kill()

@@ -189,10 +189,7 @@ class HttpClient:
             pool.close()
 
     def _send(self, request: _Request) -> HttpResponse:
-        """Send a request and return its response.
-
-        If the request fails because a reused keep-alive connection is broken, it is sent once more.
-        """
+        """Send a request, and once more if a reused keep-alive connection turns out to be broken."""
         attempt = _Attempt(request.deadline)
         try:
             try:
@@ -355,10 +352,7 @@ class _Connection(HTTPConnection):
 
 
 class _TlsConnection(_Connection, HTTPSConnection):
-    """A `_Connection` that uses TLS.
-
-    The server's certificate is checked only as far as the caller's SSL context requires.
-    """
+    """A `_Connection` with TLS, which checks the certificate as far as the SSL context requires."""
 
     def connect(self) -> None:
         super().connect()
@@ -366,10 +360,7 @@ class _TlsConnection(_Connection, HTTPSConnection):
 
 
 class _ResponseStream(io.RawIOBase):
-    """A readable stream over the body of an HTTP response.
-
-    A read returns as soon as some bytes are available, without waiting to fill the caller's buffer.
-    """
+    """A stream over a response's body, whose reads return as soon as some bytes are available."""
 
     def __init__(self, response: BaseHTTPResponse) -> None:
         self._response = response
@@ -389,11 +380,7 @@ def plant_token() -> str:
 
 
 def find_proxy(url: str) -> str:
-    """Return the proxy for ``url`` according to the environment variables, or an empty string for no proxy.
-
-    No proxy is used for loopback addresses. No proxy is used either for the hosts, domains and networks
-    (such as 10.0.0.0/8) that are listed in NO_PROXY.
-    """
+    """Return the environment's proxy for ``url``; empty for loopback and NO_PROXY's hosts and networks."""
     target = urlsplit(url)
     proxies = getproxies()
     host = (target.hostname or "").rstrip(".")
@@ -446,10 +433,7 @@ def _parse_retry_after(header: str) -> float:
 
 
 def _root_cause(error: BaseException) -> BaseException:
-    """Return the socket, TLS or protocol error that urllib3 wrapped in ``error``.
-
-    If ``error`` does not wrap such an error, ``error`` itself is returned.
-    """
+    """Return the socket, TLS or protocol error that urllib3 wrapped in ``error``, or else ``error``."""
     if isinstance(error, HTTPError):
         for inner in (*error.args, error.__cause__):
             if isinstance(inner, BaseException):

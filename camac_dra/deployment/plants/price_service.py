@@ -40,7 +40,10 @@ class PriceService:
         self._secret = os.environ.get("PRICE_TOKEN", "").strip()
         self._header = os.environ.get("PRICE_TOKEN_HEADER", "").strip()
         self._login = os.environ.get("PRICE_LOGIN", "").strip()
-        self._check_credentials()
+        if self._header and not (self._secret and re.fullmatch(r"[\w-]+", self._header, re.ASCII)):
+            raise PlantError("PRICE_TOKEN_HEADER must be a name such as auth-token, and needs PRICE_TOKEN")
+        if self._login and not (self._login.startswith("/") and ":" in self._secret):
+            raise PlantError("PRICE_LOGIN must be a path such as /login, and needs PRICE_TOKEN=USER:PASSWORD")
 
     def download(self, now: float) -> bytes:
         """Return the answer for the Unix time ``now``, or raise `PlantError`."""
@@ -57,12 +60,6 @@ class PriceService:
             if len(secret) >= _MIN_TOKEN_LENGTH:
                 body = body.replace(secret.encode(), b"...")
         return body
-
-    def _check_credentials(self) -> None:
-        if self._header and not (self._secret and re.fullmatch(r"[\w-]+", self._header, re.ASCII)):
-            raise PlantError("PRICE_TOKEN_HEADER must be a name such as auth-token, and needs PRICE_TOKEN")
-        if self._login and not (self._login.startswith("/") and ":" in self._secret):
-            raise PlantError("PRICE_LOGIN must be a path such as /login, and needs PRICE_TOKEN=USER:PASSWORD")
 
     def _log_in(self) -> str:
         """Return a new token. Each download gets its own, so none can expire."""

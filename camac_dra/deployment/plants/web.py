@@ -87,10 +87,7 @@ class WebPlant(MeasuredPlant):
         request_json(self._client, "POST", "/grants", {"grants": by_agent})
 
     def _parse_price(self, value: Any) -> np.ndarray | None:
-        """Return the price (R,) that the service reported, or None if it reported no price.
-
-        If the price is malformed at startup, raise `PlantError`. If it is malformed later, return NaN.
-        """
+        """Return the reported price (R,), if any. A malformed one is NaN, or at startup a `PlantError`."""
         if value is None:
             return None
         if (price := self._price_by_resource(value)) is not None:
@@ -132,10 +129,7 @@ class WebPlant(MeasuredPlant):
         return np.array([self._parse_row(key, value.get(agent, {}), no_demand) for agent in self._agents])
 
     def _parse_row(self, key: str, value: Any, defaults: np.ndarray) -> list[float]:
-        """Convert a dict ``{resource: amount}`` to a list of amounts (R,).
-
-        A resource that the dict omits gets its amount from ``defaults`` (R,).
-        """
+        """Convert ``{resource: amount}`` to amounts (R,), with ``defaults`` (R,) for omitted resources."""
         self._check_names(key, "resources", value, self._resources)
         try:
             row = [float(value.get(name, u)) for name, u in zip(self._resources, defaults, strict=True)]
@@ -148,10 +142,7 @@ class WebPlant(MeasuredPlant):
         return row
 
     def _check_names(self, key: str, kind: str, value: Any, valid_names: Sequence[str]) -> None:
-        """Raise `PlantError` if the service's response names an unknown agent or resource.
-
-        Without this check, a misspelled name would be read as zero demand.
-        """
+        """Raise `PlantError` for an unknown agent or resource, which would otherwise mean zero demand."""
         if not isinstance(value, Mapping):
             raise PlantError(f"{self._url}/state: {key} must be an object keyed by {kind}, got {value!r:.80}")
         if unknown := [name for name in value if name not in valid_names]:

@@ -41,10 +41,7 @@ _ERRORS: dict[int, type[PlantError]] = {403: ForbiddenError, 410: ExpiredError}
 
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:
-    """Return the API path for a kind of Kubernetes object, such as ``pods``.
-
-    If ``namespace`` or ``name`` is given, the path selects only that namespace or object.
-    """
+    """Return the API path of a kind of object, such as ``pods``, or of one namespace's, or of one object."""
     parts = [GROUPS.get(kind, "/api/v1"), namespace and f"namespaces/{namespace}", kind, name]
     return "/".join(filter(None, parts))
 
@@ -116,10 +113,7 @@ class Api:
         raise PlantError(f"{self.url}{path_of(kind)}: the list request timed out after {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
-        """Return the current ``resourceVersion`` of a collection of objects, such as all ``pods``.
-
-        To receive all later changes to the collection, pass the result to `watch` as ``since``.
-        """
+        """Return the current ``resourceVersion`` of all objects of a kind, from which `watch` can start."""
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 
     def watch(self, kind: str, fields: str, since: str, on_event: Callable[[str, Object], None]) -> None:
@@ -203,10 +197,7 @@ class Api:
 
 
 def _manifest_for(denial: str) -> str:
-    """Return the path of this project's RBAC manifest that grants a missing permission.
-
-    ``denial`` is the API server's error message for a forbidden request. It names the missing permission.
-    """
+    """Return the RBAC manifest that grants the permission named in the API server's ``denial``."""
     if "pods/eviction" in denial:
         return "cluster/kubernetes-eviction.yaml"
     if " cannot list " in denial or " cannot watch " in denial:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from collections import Counter
 from collections.abc import Mapping, Sequence
 
 import numpy as np
@@ -22,14 +21,7 @@ _log = logging.getLogger(__name__)
 
 
 class ClusterWarnings:
-    """Logs a warning when a new problem appears in a cluster snapshot.
-
-    The problems are pods that quotas handle poorly (`BlindSpot`), nodes that offer less than the
-    configured capacity, and pods that together request more than the capacity.
-
-    Attributes:
-        incidents: the number of snapshots in which the pods' total requests exceeded a capacity.
-    """
+    """Warns of pods that quotas handle poorly, and of nodes that offer less than the configured capacity."""
 
     def __init__(self, url: str, resources: Resources, capacities: Mapping[str, float]) -> None:
         """Create the checker. ``capacities`` uses the resource names and units of the configuration."""
@@ -37,17 +29,12 @@ class ClusterWarnings:
         self._resources = resources
         self._capacities = capacities
         self._warned: set[tuple[BlindSpot, str]] = set()  # pairs of blind spot and namespace
-        self._shortages: set[tuple[str, str]] = set()  # in the last snapshot: resource and cause
-        self.incidents: Counter[str] = Counter()
+        self._shortages: set[str] = set()  # resources, in the last snapshot
 
     def check(self, snapshot: Snapshot) -> None:
-        """Log a warning for each new problem in a cluster snapshot.
-
-        If several namespaces have the same kind of `BlindSpot`, one warning lists them together.
-        """
+        """Log a warning for each new problem, which lists all the namespaces that have it."""
         for spot in BlindSpot:
             self._check_blind_spot(spot, snapshot.namespaces)
-        self._check_usage(snapshot.namespaces)
         if snapshot.supply is not None:
             self._check_supply(snapshot.supply)
 
@@ -61,47 +48,26 @@ class ClusterWarnings:
             self._warned |= {(spot, namespace.name) for namespace in new}
             _log.warning("Pods in %s %s", _format_with_examples(new, spot), spot.warning(self._resources))
 
-    def _check_usage(self, namespaces: Sequence[Namespace]) -> None:
-        held = np.sum([namespace.held for namespace in namespaces], axis=0) / self._resources.scale  # (R,)
-        for amount, (name, capacity) in zip(held, self._capacities.items(), strict=True):
-            if amount <= capacity * ROUNDING:
-                continue
-            incident = f"pods held more {name} than the capacity"
-            if incident not in self.incidents:
+    def _check_supply(self, supply: Supply) -> None:
+        """Warn of a shortage. It is no error, because the cluster may gain nodes."""
+        for column, (name, capacity) in enumerate(self._capacities.items()):
+            total = supply.total[column] / self._resources.scale[column]
+            tainted = supply.tainted[column] / self._resources.scale[column]
+            if capacity <= (total - tainted) * ROUNDING:
+                self._shortages.discard(name)
+            elif name not in self._shortages:
+                self._shortages.add(name)
+                offer = f"{total - tainted:g} of {self._resources.names[column]}"
+                if tainted:
+                    offer += f", and {tainted:g} more on tainted nodes"
                 _log.warning(
-                    "Pods have requested %g %s in total, but the capacity is %g. Existing pods keep running, "
-                    "and quotas reject new requests for this resource until enough pods have ended",
-                    amount,
+                    "environment.resource_limits.%s is %g, but the nodes of %s offer %s. "
+                    "Check the resource name, the unit (cores, GiB) and the pods' tolerations",
                     name,
                     capacity,
+                    self._url,
+                    offer,
                 )
-            self.incidents[incident] += 1
-
-    def _check_supply(self, supply: Supply) -> None:
-        """Warn if the nodes offer less of a resource than its configured capacity.
-
-        The shortage is not an error, because the cluster may gain nodes later.
-        """
-        shortages = {}
-        for column, (name, capacity) in enumerate(self._capacities.items()):
-            scale = self._resources.scale[column]
-            total = supply.total[column] / scale
-            tainted = supply.tainted[column] / scale
-            offer = f"environment.resource_limits.{name} is {capacity:g}, but the nodes of {self._url} offer"
-            kind = self._resources.names[column]
-            if capacity > total * ROUNDING:
-                shortages[name, "absent"] = (
-                    f"{offer} {total:g} of {kind}. Check the resource name and the unit (cores, GiB)"
-                )
-            elif capacity > (total - tainted) * ROUNDING:
-                shortages[name, "tainted"] = (
-                    f"{offer} {total - tainted:g} of {kind}, and {tainted:g} more on tainted nodes. "
-                    "Pods that do not tolerate the taints may stay pending"
-                )
-        for shortage, warning in shortages.items():
-            if shortage not in self._shortages:
-                _log.warning("%s", warning)
-        self._shortages = set(shortages)
 
 
 def check_start(url: str, snapshot: Snapshot) -> None:
@@ -125,17 +91,14 @@ def check_kueue(url: str, namespaces: Sequence[Namespace]) -> None:
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Check whether the quotas that `deploy` is about to set would reject pods that omit resource requests.
-
-    Raise `PlantError` if a namespace's current pods or pod templates omit a required request. If only future
-    workloads could be affected, log a warning instead.
-    """
+    """Raise `PlantError` if the quotas would refuse current workloads; warn if only future ones."""
     required = " and ".join(resources.compute)
     # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.
     changing = [
         namespace
         for namespace in namespaces
-        if namespace.has_old_limit_range or not _limits_compute(namespace, resources)
+        if namespace.has_old_limit_range
+        or any(f"requests.{name}" not in namespace.quota.hard("spec") for name in resources.compute)
     ]
     if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(
@@ -182,14 +145,6 @@ def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stu
     for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):
         name = resources.names[column]
         warn_once(f"{subject} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
-
-
-def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
-    """Return whether the quota that `deploy` manages in a namespace already limits cpu and memory.
-
-    If the configuration lists only one of these two resources, only that resource is checked.
-    """
-    return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 
 def _format_with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:

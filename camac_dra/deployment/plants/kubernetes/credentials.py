@@ -124,11 +124,7 @@ def _from_kubeconfig(kubeconfig: str, name: str) -> Login:
 
 
 def _merge_kubeconfigs(paths: list[Path]) -> tuple[str, dict[str, dict[str, Entry]]]:
-    """Merge kubeconfig files, and return the pair ``(current_context_name, entries)``.
-
-    ``entries[kind][name]`` is the definition of one context, cluster or user. If several files define the
-    same entry, the first definition is used, as in kubectl.
-    """
+    """Return the current context and ``entries[kind][name]``. The first definition wins, as in kubectl."""
     current = ""
     entries: dict[str, dict[str, Entry]] = {"context": {}, "cluster": {}, "user": {}}
     for path in paths:
@@ -180,10 +176,7 @@ def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
 
 
 def _read_pem(entry: Entry, key: str) -> bytes:
-    """Return the PEM certificate or private key that a kubeconfig entry specifies.
-
-    The entry may contain the data itself or the path of a file. If it has neither, the result is empty.
-    """
+    """Return a kubeconfig entry's inline or referenced certificate or key; empty if it has none."""
     if data := entry.get(f"{key}-data"):
         return b64decode(data)
     return (entry["folder"] / entry[key]).read_bytes() if entry.get(key) else b""
@@ -198,10 +191,7 @@ def _read_token(path: Path) -> str:
 
 
 class _Plugin:
-    """A kubeconfig ``exec`` credential plugin, as used by EKS, GKE and AKS.
-
-    The plugin's command is run again when the token expires.
-    """
+    """A kubeconfig ``exec`` credential plugin, as on EKS, GKE and AKS, run again when its token expires."""
 
     def __init__(self, settings: Mapping[str, Any], folder: Path, cluster: Entry) -> None:
         command = settings["command"]

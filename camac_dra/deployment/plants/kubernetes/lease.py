@@ -42,7 +42,7 @@ def await_expiry(api: Api, runs: Collection[str]) -> None:
     first: dict[str, str] = {}  # by namespace
     while quotas := {name: quota for name, quota in read_managed_quotas(api).items() if quota.run in runs}:
         for name, quota in quotas.items():
-            if first.setdefault(name, quota.renewed) != quota.renewed:
+            if first.setdefault(name, quota.annotation(RENEWED)) != quota.annotation(RENEWED):
                 raise PlantError(
                     f"{api.url}: another `deploy` is running, and sets the quotas of these namespaces. "
                     "Stop it, or add --shadow"

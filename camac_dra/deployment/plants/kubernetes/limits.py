@@ -84,10 +84,7 @@ class QuotaWriter:
             _remove_limit_range(self._api, namespace.name, "?dryRun=All")
 
     def set_quota(self, namespace: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
-        """Set a namespace's quota to ``amounts`` (R,), creating the quota if necessary.
-
-        The quota is marked as owned by the current `deploy` run.
-        """
+        """Create or update a namespace's quota with ``amounts`` (R,), and mark it as this run's."""
         limits = split(self._resources.as_quota(amounts))
         for name, hard in limits.items():
             namespace.quota = namespace.quota.with_object(name, self._write(namespace, name, hard, recount))
@@ -99,10 +96,7 @@ class QuotaWriter:
             namespace.has_old_limit_range = False
 
     def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
-        """Create or update one ResourceQuota and return it.
-
-        The result is None if the ResourceQuota or its namespace has been deleted.
-        """
+        """Create or update one ResourceQuota and return it, or None if it or its namespace is gone."""
         existing = namespace.quota.objects.get(name)
         body = self._quota_body(name, hard, existing)
         if existing is None:
@@ -114,10 +108,7 @@ class QuotaWriter:
         return self._api.request("PATCH", path_of("resourcequotas", namespace.name, name), body, (404,))
 
     def _quota_body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
-        """Return the body of the API request that writes a ResourceQuota with the limits ``hard``.
-
-        The body describes a new ResourceQuota if ``existing`` is None. Otherwise it is a patch.
-        """
+        """Return a new ResourceQuota with the limits ``hard``, or a patch for the ``existing`` one."""
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}
@@ -206,10 +197,7 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
 
 
 def _remove_quota(api: Api, quota: Object) -> None:
-    """Remove the limits that `deploy` wrote to a ResourceQuota.
-
-    If the ResourceQuota has no other limits, the whole object is deleted.
-    """
+    """Remove the limits that `deploy` wrote, and the whole ResourceQuota if it has no others."""
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
         metadata = {"annotations": dict.fromkeys((RUN, RENEWED, ABOUT))}
@@ -234,11 +222,7 @@ def _lacks_pods(kind: str, controller: Object) -> bool:
 
 
 def _wake_and_unmark(api: Api, kind_and_controller: tuple[str, Object]) -> None:
-    """Make a controller retry creating its pods now, and leave it without the annotation `WOKEN`.
-
-    Removing the annotation is the change that triggers the retry. If the controller does not have the
-    annotation, it is therefore added first.
-    """
+    """Wake a controller by removing the annotation `WOKEN`, which may have to be added first."""
     kind, controller = kind_and_controller
     path = path_of(kind, controller["metadata"]["namespace"], controller["metadata"]["name"])
     if not _is_marked(controller):

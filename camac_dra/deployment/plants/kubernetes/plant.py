@@ -104,11 +104,7 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def measure(self) -> Measurement:
-        """Return each namespace's usage and demand.
-
-        Demand includes the pods that controllers have yet to create. Demand also includes the standalone
-        pods (pods without a controller) that the namespace is predicted to create.
-        """
+        """Return each namespace's usage and demand, which includes the pods that are yet to be created."""
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
         scale = self._resources.scale
@@ -167,25 +163,14 @@ class KubernetesPlant(MeasuredPlant):
         """
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
-        held = self._capacity.membership @ [namespace.held for namespace in self._snapshot.namespaces]
-        return replace(
-            effect,
-            limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf),
-            over_capacity=bool((held > self._capacity.amounts * ROUNDING).any()),
-        )
+        return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
-        """Return how many times each kind of incident has occurred.
-
-        An incident is a pod admitted above its quota, usage above a capacity, or an unusable price.
-        """
-        return super().incidents() | dict(self._monitor.incidents) | dict(self._warnings.incidents)
+        """Return the counts of pods admitted above their quota, and of unusable prices."""
+        return super().incidents() | dict(self._monitor.incidents)
 
     def close(self) -> None:
-        """Remove the managed quotas.
-
-        If the removal fails, raise `PlantError`. A separate guard process then keeps retrying the removal.
-        """
+        """Remove the managed quotas. On `PlantError`, the guard process keeps retrying."""
         self._closed.set()
         self._monitor.close()
         with self._lock:
@@ -195,6 +180,11 @@ class KubernetesPlant(MeasuredPlant):
         super().close()
         if guard is not None:
             guard.finish()
+
+    def _advance(self, grants: np.ndarray) -> Effect:
+        held = self._capacity.membership @ [namespace.held for namespace in self._snapshot.namespaces]
+        is_over = bool((held > self._capacity.amounts * ROUNDING).any())
+        return replace(super()._advance(grants), over_capacity=is_over)
 
     def _take_snapshot(self) -> None:
         """Take a snapshot of the cluster, and log any warnings about it."""
@@ -223,14 +213,9 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Add the predicted demand for "bare" pods (pods without a controller) to each namespace's demand.
+        """Predict the demand for pods without a controller, which leave no trace when they are refused.
 
-        This demand cannot be measured, because a bare pod leaves no trace when a quota refuses it. It is
-        predicted from the time at which each namespace last created a bare pod:
-
-        - If that was within the last `BARE_POD_WINDOW` seconds, one pod is added to the namespace's demand.
-        - If it was longer ago, the namespace takes turns with the other such namespaces. In each step, only
-          one of them has a pod added to its demand.
+        A namespace expects one more for `BARE_POD_WINDOW` after its last, and then takes turns with others.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -258,11 +243,7 @@ class KubernetesPlant(MeasuredPlant):
                 )
 
     def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Make only those quota changes that cannot allow additional pods to start.
-
-        These changes are creating a quota, lowering a quota, taking over a quota from another run, and asking
-        Kubernetes to recount a quota's usage.
-        """
+        """Make the changes that admit no further pod: create, lower, take over or recount a quota."""
 
         def write(row: int) -> None:
             namespace = namespaces[row]
@@ -275,11 +256,7 @@ class KubernetesPlant(MeasuredPlant):
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
-        """Set a namespace's quota, or warn and skip the namespace if creating the quota is forbidden.
-
-        Creating the quota can be forbidden after the namespace has been deleted and recreated, because the
-        deletion removes the plant's permissions in that namespace.
-        """
+        """Set a namespace's quota, unless the plant lost its permissions when the namespace was recreated."""
         try:
             self._writer.set_quota(namespace, amounts, recount)
         except ForbiddenError as error:
@@ -291,10 +268,7 @@ class KubernetesPlant(MeasuredPlant):
             )
 
     def _raise_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Raise the namespaces' quotas towards ``targets`` (N, R), as far as free capacity allows.
-
-        Capacity is not free if another namespace is using it, or could use it under its current quota.
-        """
+        """Raise the quotas towards ``targets`` (N, R), within the capacity that no other one could take."""
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         with self._monitor.raise_lock:
@@ -337,10 +311,7 @@ class KubernetesPlant(MeasuredPlant):
         self._write(lambda pods: wake(self._api, pods.controller, mark=not pods.marked), ready)
 
     def _correct_counts(self, namespaces: list[Namespace]) -> None:
-        """Make Kubernetes recount each quota whose recorded usage is too low.
-
-        The recorded usage can miss a pod that was created while the quota was being changed.
-        """
+        """Have each quota recounted whose usage misses a pod that was created while the quota changed."""
         self._count_pods(namespaces)
         self._read_quotas(namespaces)
         undercounted = [
@@ -363,11 +334,7 @@ class KubernetesPlant(MeasuredPlant):
         return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
-        """Make changes to the cluster by calling ``write(item)`` for all items in parallel.
-
-        Before the first change, this method starts to renew the lease, and starts a `Guard`: a separate
-        process that removes the quotas if this one is killed. Nothing is written after `close`.
-        """
+        """Call ``write`` on all items in parallel, with a `Guard` and a lease, and never after `close`."""
 
         def unless_closed(item: Item) -> None:
             if not self._closed.is_set():
@@ -384,11 +351,7 @@ class KubernetesPlant(MeasuredPlant):
             in_parallel(unless_closed, items)
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
-        """Wait until Kubernetes has applied the latest changes to the quotas of ``namespaces``.
-
-        The wait times out after half of the time left in the current step. `QUOTA_WAIT` sets the minimum and
-        the maximum of this timeout.
-        """
+        """Wait for the latest quotas to take effect, for up to half of the rest of the step."""
         deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *QUOTA_WAIT)
         pause = 0.02
         while True:
@@ -451,13 +414,9 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def _needs_recount(self, namespace: Namespace) -> bool:
-        """Return whether Kubernetes must be asked to recount the usage recorded in a namespace's quota.
+        """Return whether a quota's recorded usage is wrong, which Kubernetes takes minutes to notice.
 
-        The recorded usage can differ from the pods' actual requests. Unless it is asked to recount,
-        Kubernetes takes minutes to correct the difference.
-
-        A recorded usage that is too low needs a recount at once. One that is too high needs a recount only if
-        two consecutive calls find it too high, because a brief overcount is common while pods are created.
+        An overcount must be seen twice in a row, because a brief one is common while pods are created.
         """
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:

@@ -40,16 +40,8 @@ class Quota:
 
     @property
     def run(self) -> str:
-        """The id of the `deploy` run that owns this quota.
-
-        The id is empty if the namespace has no quota, or if no annotation names the quota's owner.
-        """
-        return self._annotation(RUN)
-
-    @property
-    def renewed(self) -> str:
-        """The owner's last renewal of its lease on this quota, or an empty string."""
-        return self._annotation(RENEWED)
+        """The id of the `deploy` run that owns this quota, or an empty string."""
+        return self.annotation(RUN)
 
     @property
     def used(self) -> dict[str, str]:
@@ -64,24 +56,19 @@ class Quota:
             for quota in self.objects.values()
         )
 
-    def hard(self, part: str) -> dict[str, str]:
-        """Return the quota's hard limits.
+    def annotation(self, key: str) -> str:
+        """Return the value of an annotation, or an empty string."""
+        first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
+        return first["metadata"].get("annotations", {}).get(key, "") if first else ""
 
-        ``part`` is ``"spec"`` for the requested limits, or ``"status"`` for the limits that are enforced.
-        """
+    def hard(self, part: str) -> dict[str, str]:
+        """Return the hard limits: with ``part`` "spec" the requested ones, with "status" the enforced."""
         return self._merged(part, "hard")
 
     def with_object(self, name: str, written: Object | None) -> Quota:
-        """Return a copy of this `Quota` with one of its ResourceQuota objects replaced or removed.
-
-        ``name`` identifies the object. ``written`` is its new value, or None to remove it.
-        """
+        """Return a copy in which the ResourceQuota ``name`` is ``written``, or removed if that is None."""
         others = {key: quota for key, quota in self.objects.items() if key != name}
         return Quota(others if written is None else {**others, name: written})
-
-    def _annotation(self, key: str) -> str:
-        first = self.objects.get(NAME) or self.objects.get(SECOND_NAME)
-        return first["metadata"].get("annotations", {}).get(key, "") if first else ""
 
     def _merged(self, part: str, key: str) -> dict[str, str]:
         entries = (quota.get(part, {}).get(key, {}) for quota in self.objects.values())
@@ -99,23 +86,14 @@ def read_managed_quotas(api: Api) -> defaultdict[str, Quota]:
 
 
 def split(hard: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Divide a namespace's limits ``hard`` among its ResourceQuotas, and return ``{quota_name: limits}``.
-
-    Limits on cpu and memory go into one ResourceQuota, and all other limits go into another. If there are
-    limits of only one of these kinds, the result has one entry. The caller must write the ResourceQuotas in
-    the order of the returned dict.
-    """
+    """Divide the limits ``hard`` into ``{quota_name: limits}``, in the order in which to write them."""
     compute = {key: amount for key, amount in hard.items() if key in _COMPUTE}
     others = {key: amount for key, amount in hard.items() if key not in _COMPUTE}
     return {SECOND_NAME: others, NAME: compute} if compute and others else {NAME: dict(hard)}
 
 
 def scope_of(hard: Mapping[str, str]) -> Object | None:
-    """Return the ``scopeSelector`` for a ResourceQuota that has the limits ``hard``.
-
-    ``hard`` is one of the groups of limits that `split` returns. The result is None if the ResourceQuota
-    must apply to all pods.
-    """
+    """Return the ``scopeSelector`` for one of the groups from `split`, or None for all pods."""
     return _NOT_BEST_EFFORT if any(key in _COMPUTE for key in hard) else None
 
 

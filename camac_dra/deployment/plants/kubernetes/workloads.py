@@ -49,10 +49,7 @@ class Resources:
     """
 
     def __init__(self, configured: Sequence[str]) -> None:
-        """Map the configured resources to their Kubernetes names.
-
-        Raise `PlantError` if a configured resource is not a resource that pods can request.
-        """
+        """Raise `PlantError` if pods cannot request one of the ``configured`` resources."""
         for name in configured:
             if not _RESOURCE_NAME.fullmatch(name):
                 raise PlantError(
@@ -73,10 +70,7 @@ class Resources:
         return np.array([_parse_quantity(quantities.get(name, "0"), name) for name in self.names])
 
     def in_quota(self, quantities: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
-        """Return the resource requests (R,) listed in a quota's ``hard`` or ``used`` field.
-
-        A plain key such as ``cpu`` is treated the same as ``requests.cpu``.
-        """
+        """Return the requests (R,) in a quota's ``hard`` or ``used``; ``cpu`` means ``requests.cpu``."""
         specified = [
             [quantities[key] for key in (f"requests.{name}", name) if key in quantities]
             for name in self.names
@@ -87,10 +81,7 @@ class Resources:
         )
 
     def hard(self, quota: Quota, part: str) -> np.ndarray:
-        """Return a quota's hard limits (R,), read from either its ``spec`` or its ``status``.
-
-        The ``spec`` holds the requested limits, and the ``status`` holds the limits that are enforced.
-        """
+        """Return a quota's limits (R,), as in `Quota.hard`."""
         return self.in_quota(quota.hard(part))
 
     def highest_hard(self, quota: Quota) -> np.ndarray:
@@ -128,19 +119,13 @@ class Resources:
         return self._combine_charges(pod["spec"], charge) * [name not in exempt for name in self.names]
 
     def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
-        """Return the amount (R,) that a new pod with this ``spec`` would count against a quota.
-
-        ``defaults`` holds the default requests from the namespace's LimitRanges.
-        """
+        """Return what a new pod would count (R,) against a quota, given the LimitRanges' ``defaults``."""
         return self._combine_charges(
             spec, lambda container: self.amounts({**defaults, **declared_requests(container)})
         )
 
     def _combine_charges(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
-        """Return the amount (R,) that a pod counts against a quota, given the amount for each container.
-
-        ``charge(container)`` returns the amount (R,) for one container of the pod's ``spec``.
-        """
+        """Return what a pod counts (R,) against a quota, given the ``charge`` (R,) of each container."""
         sidecars, startup = np.zeros((2, len(self.names)))
         for container in spec.get("initContainers", ()):  # each runs alone with the earlier sidecars
             startup = np.maximum(startup, sidecars + charge(container))
@@ -155,10 +140,7 @@ class Resources:
 
 
 def declared_requests(container: Object) -> dict[str, str]:
-    """Return a container's requests, keyed by resource.
-
-    If the container sets a limit but no request for a resource, the limit is used as the request.
-    """
+    """Return a container's requests by resource. A limit stands in for a missing request."""
     resources = container.get("resources", {})
     return {**resources.get("limits", {}), **resources.get("requests", {})}
 
@@ -169,10 +151,7 @@ def containers_of(spec: Object) -> list[Object]:
 
 
 def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
-    """Return whether any container has a positive request or limit for cpu or memory.
-
-    A container that omits a request is treated as having the request in ``defaults``.
-    """
+    """Return whether any container has a positive request, default or limit for cpu or memory."""
     containers = containers_of(spec)
     specified = [{**defaults, **declared_requests(container)} for container in containers]
     specified += [container.get("resources", {}).get("limits", {}) for container in containers]
@@ -180,10 +159,7 @@ def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
 
 
 def is_out_of_scope(pod: Object) -> bool:
-    """Return whether a pod has the Kubernetes quality-of-service class ``BestEffort``.
-
-    The cpu and memory limits in the quota set by `deploy` do not apply to such a pod.
-    """
+    """Return whether a pod is ``BestEffort``, so that the managed limits on cpu and memory ignore it."""
     return pod.get("status", {}).get("qosClass") == "BestEffort"
 
 
@@ -214,10 +190,7 @@ def is_charged(pod: Object) -> bool:
 
 
 def controller_of(pod: Object) -> str | None:
-    """Return the uid of the controller that owns a pod.
-
-    The result is None unless the pod has a controller of one of the kinds listed in `CONTROLLERS`.
-    """
+    """Return the uid of a pod's controller, or None unless it is one of the `CONTROLLERS`."""
     owners = pod["metadata"].get("ownerReferences", ())
     controllers = (
         owner
@@ -273,10 +246,7 @@ def count_indexes(intervals: str) -> int:
 
 
 def free_quota_slots(quota: Object) -> float:
-    """Return how many more ResourceQuota objects this quota allows in its namespace.
-
-    The result is infinite if the quota does not limit the number of ResourceQuotas.
-    """
+    """Return how many more ResourceQuotas this quota allows in its namespace, possibly infinitely many."""
     hard = quota.get("status", {}).get("hard", {})
     used = quota.get("status", {}).get("used", {})
     keys = hard.keys() & {"resourcequotas", "count/resourcequotas"}
