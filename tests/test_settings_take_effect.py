@@ -123,3 +123,14 @@ def test_trainer_refuses_a_model_whose_update_it_would_skip():
 
     with pytest.raises(ModelError, match="Mine overrides update"):
         Trainer(Environment({}), Mine(64, 10), {})
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
+def test_environment_of_an_rllib_checkpoint_opens_despite_an_unused_setting():
+    from camac_dra.environment import RLlibEnvironment
+
+    stored = {"num_agents": 3, "max_neighbors": 2}
+    with pytest.raises(ConfigurationError, match="max_neighbors: 2 has no effect"):
+        Environment(stored)
+    assert RLlibEnvironment(stored).core.config == Environment({"num_agents": 3}).core.config

@@ -6,7 +6,7 @@ random generators from a seed.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import numpy as np
@@ -29,13 +29,16 @@ def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any])
     return config.coordination if isinstance(config, Config) else CoordinationConfig()
 
 
-def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> EnvironmentConfig:
+def environment_section(
+    config: EnvironmentConfig | Config | Mapping[str, Any], is_inherited: Callable[[str], bool] | None = None
+) -> EnvironmentConfig:
     """Extract the ``environment`` section from ``config``, and return it validated.
 
     ``config`` is either a full configuration or just its ``environment`` section. Either may be a dict.
 
     If a full configuration specifies an agreement (a rule that reduces the agents' requests), that setting is
-    copied into the returned section, so that the section can be used on its own.
+    copied into the returned section, so that the section can be used on its own. `validated` describes
+    ``is_inherited``.
 
     Raises:
         ConfigurationError: a setting is unknown, of the wrong type, out of range or contradictory, or the
@@ -47,7 +50,7 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
         own = {
             path: why for path, why in ignored.items() if path.startswith(("environment.", "coordination."))
         }
-        report_unused(own, None, getattr(sections["environment"], "is_inherited", None))
+        report_unused(own, None, is_inherited or getattr(sections["environment"], "is_inherited", None))
     section: EnvironmentConfig = config.environment if isinstance(config, Config) else config
     section = section.with_value("agreement", config.agreement)
     if section.factory is not None:

@@ -82,6 +82,11 @@ def test_two_numbers_for_two_actions_may_be_a_mask_or_a_list() -> None:
         masks_of(Scripted({0: {"infos": {"a": {"legal_actions": [0, 1]}}}}))
 
 
+def test_avail_actions_are_flags_with_two_actions_too() -> None:
+    simulator = Scripted({0: {"infos": {"a": {"avail_actions": [1, 0]}}}})
+    assert masks_of(simulator, 0) == [[[1, 0], [1, 1]]]
+
+
 @pytest.mark.parametrize(
     "method",
     [{"action_masks": lambda: VALID}, {"action_mask": lambda agent: VALID[agent]}],

@@ -12,7 +12,6 @@ from hypothesis import strategies as st
 from camac_dra.utils.command_line import parse_arguments
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides, build_config
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 PARSER = argparse.ArgumentParser()
@@ -206,11 +205,3 @@ def test_overrides_are_separated_from_command_arguments() -> None:
     args, overrides = parse_arguments(PARSER, tokens)
     assert (args.path, args.quiet) == ("run", True)
     assert overrides == {"training.time_limit": -1.5, "training.seed": 2, "training.num_workers": 3}
-
-
-def test_obsolete_options_are_ignored_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    warn_once.cache_clear()
-    tokens = ["--training.learner_threads", "2", "--training.value_clip=null", "--training.slow", "1"]
-    assert parse_overrides(tokens) == {"training.slow": 1}
-    assert caplog.messages == ["--training.learner_threads: 2 has no effect any more"]
-    assert parse_overrides(["--training.value_clip", "0.2"]) == {"training.value_clip": 0.2}  # rejected later

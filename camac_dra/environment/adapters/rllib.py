@@ -142,7 +142,8 @@ def _creating_runner() -> EnvRunner | None:
 
 
 def _problem_for(runner: EnvRunner | None, config: Mapping[str, Any]) -> EnvironmentConfig:
-    problem = environment_section(config)
+    # RLlib builds the environment from its checkpoints too, and those must open despite an unused setting.
+    problem = environment_section(config, is_inherited=lambda _: True)
     return problem.held_out() if runner is not None and runner.config.in_evaluation else problem
 
 

@@ -51,7 +51,8 @@ def as_mask(key: str, value: Any, space: spaces.Space[Any]) -> Any:
     is_flags = parts is not None and all(np.isin(part, (0, 1)).all() for part in parts)
     if key in _UNCLEAR and not is_flags:
         return None
-    listed = None if "mask" in key else _listed_actions(value, space)
+    means_flags = "mask" in key or (is_flags and key.endswith("avail_actions"))  # as in SMAC
+    listed = None if means_flags else _listed_actions(value, space)
     if key in _UNCLEAR or is_flags == (listed is not None):
         raise ConfigurationError(
             f"cannot tell the valid actions in {space} from {key}, which is {describe_value(value)}. Give "
