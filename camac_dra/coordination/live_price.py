@@ -21,6 +21,7 @@ MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as 
 _MAX_SPIKE = 500.0  # multiples of the usual price; power markets cap their prices at about 300
 _PLACEHOLDER = 1e8  # a larger number is no price in any unit
 _TINY = 0.02  # a fraction of the usual price in training; only a wrong unit stays below it for a day
+_MOST_OF_A_DAY = 20  # hours
 _RECENT = 168  # valid readings that define the usual price
 _MAX_LATE_SHARE = 0.9  # price cap for agents with deadlines, as a fraction of the lowest lateness cost
 
@@ -84,7 +85,9 @@ class LivePrice:
         incidents: the number of bad readings for each kind of fault.
     """
 
-    def __init__(self, problem: EnvironmentConfig, training: TrainingClock, now: float) -> None:
+    def __init__(
+        self, problem: EnvironmentConfig, training: TrainingClock, now: float, schedule: PriceSchedule | None
+    ) -> None:
         """Start at the Unix time ``now``. The price counts as unknown until the first valid reading."""
         self.value = np.full(problem.num_resources, problem.mean_weight)
         self.known = False
@@ -99,7 +102,11 @@ class LivePrice:
         self._needs_training_unit = self._on_weight_scale or continues_trace
         self._recent = deque([self._trained] if continues_trace else [], _RECENT)  # absolute prices
         self._day = training.steps_per_day or np.inf
-        self._tiny_steps = np.inf  # since the price was last above `_TINY`
+        self._tiny_steps = 0.0  # since the price was last above `_TINY`
+        if schedule is not None:  # a table shows at once what readings show only after a day
+            hourly = np.abs(schedule(now + 3600.0 * np.arange(-24, 25))[0]).max(axis=1)
+            if np.isfinite(hourly).sum() >= _MOST_OF_A_DAY and np.nanmax(hourly) < _TINY * self._trained:
+                self._tiny_steps = np.inf
         self._traced = traced
         # Only agents that observe slack need a price from the start; all others see 0 without a source.
         self.expected = traced and problem.observes_slack

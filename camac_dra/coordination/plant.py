@@ -512,7 +512,9 @@ class MeasuredPlant(Plant):
 
     def _reset_model(self) -> None:
         """Reset the simulation of the plant (``env``), so that it starts from the last measurement."""
-        self._live_price = LivePrice(self.env.config, self.training_clock, self._wall_clock())
+        self._live_price = LivePrice(
+            self.env.config, self.training_clock, self._wall_clock(), self._price_schedule
+        )
         self._publish_measurement(first=True)
         self.env.reset(0)
 

@@ -5,9 +5,7 @@ from __future__ import annotations
 import re
 
 _PASSWORD = re.compile(r"^[^/]*//[^/?]*:([^?]*)@")
-_KEY = re.compile(
-    r"(?i)[?&][\w-]*(?:sig|signature|token|secret|key|pass|password|pwd|auth)(?:id|[_-][\w-]*)?=([^&#]*)"
-)
+_KEY = re.compile(r"(?i)[?&][\w-]*(?:sig(?!nal)|token|secret|key|pass|pwd|auth)[^=&#]*=?([^&#]*)")
 _AFTER_SCHEME = re.compile(r"(?s)(?<=://)(?:[^/?#]*@)?(?P<host>(?:\[[^]/]*]|[\w.-]*)(?::\d+)?)/?(?P<rest>.*)")
 
 

@@ -42,15 +42,22 @@ def test_invalid_price_falls_back_to_the_last_valid_price_with_one_warning(
     assert advice in warning
 
 
-def test_a_tiny_price_is_in_the_wrong_unit_at_startup_or_after_a_day(tmp_path: Path) -> None:
+def test_tiny_prices_are_real_until_they_have_lasted_a_day(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path, slack=True), price=[5e-4])
     known = [plant.observe().price_known]
     for price in [0.0, -1e-3, 0.5, *[5e-4] * 25]:
         plant.price = [price]
         plant.step()
         known.append(plant.observe().price_known)
-    assert known == [False, *[True] * 27, False]
-    assert plant.incidents() == {Fault.TINY.value: 2}
+    assert known == [*[True] * 28, False]
+    assert plant.incidents() == {Fault.TINY.value: 1}
+
+
+@pytest.mark.parametrize(("others", "known"), [(0.5, True), (np.nan, True), (5e-4, False)])
+def test_a_table_of_only_tiny_prices_is_in_the_wrong_unit(tmp_path: Path, others: float, known: bool) -> None:
+    plant = Service(traced(tmp_path, slack=True))
+    plant.set_price_source(lambda _: np.array([5e-4]), lambda times: (np.full((len(times), 1), others),) * 2)
+    assert plant.observe().price_known == known
 
 
 def test_price_defaults_to_the_mean_agent_weight_until_a_valid_price_is_read(tmp_path: Path) -> None:

@@ -57,7 +57,7 @@ def test_forecast_agents_get_spikes_but_no_placeholder_or_change_of_unit(
         )
 
 
-@pytest.mark.parametrize(("price", "known"), [(0.5, True), (500.0, False), (5e-4, False)])
+@pytest.mark.parametrize(("price", "known"), [(0.5, True), (500.0, False)])
 def test_prices_that_continue_the_trace_need_its_unit(tmp_path: Path, price: float, known: bool) -> None:
     problem = traced(tmp_path, replay={"timezone": "UTC"}).with_value("observation_type", "forecast")
     assert Service(problem, price=[price], now=FIRST_OF_MAY).observe().price_known == known

@@ -78,9 +78,10 @@ def test_only_a_query_without_a_key_is_sent_in_clear_text(proxied) -> None:
         ("https://host:8443/", [], "https://host:8443"),
         ("https://me:p@ss@[::1]:80/a", ["p@ss"], "https://[::1]:80/..."),
         ("https://me:p/ss@host", ["p/ss"], "https://me/..."),
-        ("https://host?mail=a@b.c&api_key=k&design=1", ["k"], "https://host/..."),
+        ("https://host?mail=a@b.c&api_key=k&signal=1", ["k"], "https://host/..."),
         ("s3://bucket/runs?endpoint_override=http://host:9000", [], "s3://bucket/..."),
         ("host/now?access_key_id=k", ["k"], "host/now"),
+        ("s3://bucket?secretAccess=a&tokenvalue=b", ["a", "b"], "s3://bucket/..."),
         ("kubernetes:admin@lab", [], "kubernetes:admin@lab"),
     ],
 )

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import csv
-import io
 import logging
 import math
 from collections.abc import Callable
@@ -14,10 +12,10 @@ from pathlib import Path
 from camac_dra.apps.holding.deployment.controller import Poll, Release
 from camac_dra.apps.holding.deployment.history import History
 from camac_dra.apps.holding.deployment.report import Report
-from camac_dra.deployment.runtime.ledger import append_rows
+from camac_dra.deployment.runtime.ledger import log_rows
 from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.training.persistence.run_directory import lock_directory
-from camac_dra.utils.file_handler import output_errors, writable_directory
+from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.reporting.reports import escape_csv_cell
 
@@ -44,7 +42,7 @@ class Journal:
         with ExitStack() as stack:
             stack.enter_context(lock_directory(folder))
             self.history = History.load(folder / HISTORY, owner)
-            self._append([])
+            log_rows(self._folder / RELEASES, COLUMNS, [])
             self._events = stack.enter_context(closing(EventWriter(folder)))
             self.close = stack.pop_all().close
 
@@ -59,7 +57,8 @@ class Journal:
         if poll.releases or (math.isfinite(poll.held) and poll.held != self._last.held):
             self._say(f"{time}: {self._action} {len(poll.releases):,}, holding {poll.held:,}")
         self._last = poll
-        self._append([[time, self._action, *_cells(release, poll)] for release in poll.releases])
+        rows = [[time, self._action, *_cells(release, poll)] for release in poll.releases]
+        log_rows(self._folder / RELEASES, COLUMNS, rows)
         self._plot(price=poll.price, held=poll.held, released=len(poll.releases))
         if abs(poll.time - self._saved) >= SAVE_SECONDS:
             self.save()
@@ -72,13 +71,6 @@ class Journal:
         self._report.page().write(self._folder / REPORT)
         if (effect := self._report.effect) and effect.saving is not None:
             self._plot(saving=effect.saving, added_wait_seconds=effect.added_wait)
-
-    def _append(self, rows: list[list[str]]) -> None:
-        path = self._folder / RELEASES
-        text = io.StringIO()
-        csv.writer(text, lineterminator="\n").writerows(rows)
-        with output_errors(path):
-            append_rows(path, COLUMNS, text.getvalue())
 
     def _plot(self, **values: float) -> None:
         seconds = int(max(self._last.time - self.history.since, 0.0))  # a restart continues the curves
