@@ -139,7 +139,7 @@ class Verdict:
             return False
         return max(map(abs, self.interval)) > _MAX_CLOSE_POINTS
 
-    def draw_headline(self, rival: str) -> str:
+    def no_winner_headline(self, rival: str) -> str:
         """Return a report's headline if nobody wins. ``rival`` describes the rival in plain words."""
         return f"It is {_RELATIONS[self.outcome]} {rival}{', on too little data' * self.is_inconclusive}."
 

@@ -441,7 +441,7 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
     if verdict.beaten and verdict.outcome != "undecided":
         return [result, UNTRAINED_HEADLINE]
     if verdict.outcome in ("tie", "undecided"):
-        return [result, verdict.draw_headline("a simple rule")]
+        return [result, verdict.no_winner_headline("a simple rule")]
     rival_result = format_result(comparison.rows[verdict.rival])
     if verdict.outcome == "loss":
         return [f"A simple rule reaches {rival_result}.", result]

@@ -65,7 +65,7 @@ def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
     rivals = {savings.at_once.name: "running at once", TracePlanner.name: "a central planner"}
     rival = rivals.get(verdict.baseline, f"the rule {verdict.baseline}")
     if verdict.outcome != "loss":
-        return [result, verdict.draw_headline(rival)]
+        return [result, verdict.no_winner_headline(rival)]
     return [f"{rival.capitalize()} does better.", result]
 
 
