@@ -11,7 +11,7 @@ from collections.abc import Hashable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from types import SimpleNamespace
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 import torch
@@ -36,6 +36,7 @@ from ray.rllib.utils.metrics import (
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.foreign.action_parts import MixedSpace
+from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.env_context import in_worker
 from camac_dra.environment.foreign.mask_sources import check_observed_masks
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
@@ -324,7 +325,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         repeats = self.config.in_evaluation and self.config.seed is not None and needs_reset(self)
         self._observations = self.env.reset(self._env_seed if repeats else None).copy()  # (B, N, ...)
         if not is_vectorized(self.config.env):  # a reset shows the masks in the infos
-            check_observed_masks(self.env.core.spaces, self.env.core.masked_agents)
+            core = cast(ThirdPartyEnvironment, self.env.core)
+            check_observed_masks(core.spaces, core.masked_agents)
             self.check()
         if self._credit is not None:
             self._credit.reset()

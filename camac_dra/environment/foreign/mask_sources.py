@@ -66,7 +66,7 @@ def _listed_actions(value: Any, space: spaces.Space[Any]) -> np.ndarray | None:
     numbers = to_real_array(list(value))
     if not isinstance(space, spaces.Discrete) or numbers is None or numbers.dtype.kind not in "iu":
         return None
-    mask = np.isin(np.arange(int(space.n)) + space.start, numbers)
+    mask = np.isin(np.arange(int(space.n)) + int(space.start), numbers)
     return mask if numbers.shape == (mask.sum(),) else None
 
 
