@@ -18,7 +18,9 @@ from tests.test_job_shop import command
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::DeprecationWarning")]  # RLlib's own
 TINY = {
-    "environment.dynamics.options": {"shapes": [[6, 4]], "tabu_moves": 100},
+    "environment.dynamics.options": {},
+    "environment.dynamics.options.shapes": [[6, 4]],
+    "environment.dynamics.options.tabu_moves": 100,
     "model.hidden_sizes": [32, 16],
     "training.total_envs": 16,
     "training.num_episodes": 32,
