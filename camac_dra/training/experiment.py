@@ -269,7 +269,9 @@ class Experiment:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
             changes = changed_overrides(checkpoint.config, CONFIG, overrides)
-            changed = changed_inputs(run.path, checkpoint, config) - outputs.written()
+            if changed := changed_inputs(run.path, checkpoint.state.get("data", {}), config):
+                task_for(config).check_episodes()  # shows the outputs that the run has not recorded
+                changed -= outputs.written()
             changed |= changes.keys() & {"environment.reward_fn"}
             if changed and same_command and run.read_metrics().get("status") != Status.FAILED.value:
                 raise changed_inputs_error(run.path, changed)

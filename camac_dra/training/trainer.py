@@ -127,7 +127,7 @@ class Trainer:
         self._move_to(device)
         self._algorithm: ArrayAlgorithm | None = None  # kept between calls of train_episode
         self._stop: Any = lambda: None
-        self._core = env.core  # the core that the configuration matches_saved_model
+        self._core = env.core  # the core that the configuration describes
         self._change: str | None = None  # the customised part of ``env``, which is then stepped itself
         self._action_mode: str | None = None  # the better one, if validated since the last training
         # The attributes' values at the last check, to detect assignments
@@ -501,7 +501,8 @@ class Trainer:
             team=self._learner.team,
             iteration=self._calls,
             env_steps=self.env_steps,
-            action_mode=self._better_mode(),
+            # Validation would step a customised environment, which is the user's own object.
+            action_mode=(self._action_mode or MOST_LIKELY) if self._change else self._better_mode(),
             custom_environment=self._change and f"{type(self.env).__name__} with a custom {self._change}",
         )
         write_checkpoint(path, checkpoint, replace=True)

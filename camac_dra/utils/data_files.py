@@ -5,6 +5,7 @@ from __future__ import annotations
 import glob
 import hashlib
 import os
+import stat
 from collections.abc import Mapping
 from contextlib import suppress
 from itertools import chain, islice
@@ -14,7 +15,7 @@ from typing import Any
 from camac_dra.utils.code_files import code_digests
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
-from camac_dra.utils.upload.manifest import MAX_COMPARED_FILES, file_digest
+from camac_dra.utils.upload.manifest import MAX_COMPARED_BYTES, MAX_COMPARED_FILES, file_digest
 from camac_dra.utils.upload.texts import possible_paths
 
 
@@ -29,36 +30,45 @@ def data_digests(config: Config) -> dict[str, str]:
 
 
 def input_digests(config: Config) -> dict[str, str]:
-    """Return the digests of a configuration's data files, its `option_paths` and its code, by path."""
-    options = {}
-    for path in option_paths(config):
-        with suppress(OSError):  # unreadable, or a temporary file
-            options[path] = _listing_digest(path) if os.path.isdir(path) else file_digest(path)
-    return options | data_digests(config) | code_digests(config)
+    """Return the digests of a configuration's data files, its options' files and its code, by path."""
+    return option_digests(config) | data_digests(config) | code_digests(config)
+
+
+def option_digests(config: Config) -> dict[str, str]:
+    """Return the digests of the files and folders that the options of the user's code name, by path.
+
+    The contents of folders and the matches of patterns are included, except hidden ones. Any may be outputs.
+    If these exceed `MAX_COMPARED_BYTES`, only their sizes count.
+    """
+    digests = {}
+    for text in possible_paths([config.value_at(name) for name in chain(*CODE_SETTINGS.values())]):
+        found = _paths_named_by(os.path.expanduser(text))
+        is_large = len(found) > 1 and sum(status.st_size for status in found.values()) > MAX_COMPARED_BYTES
+        for path, status in found.items():
+            with suppress(OSError):  # unreadable, or a temporary file
+                if stat.S_ISDIR(status.st_mode):
+                    digests[path] = _listing_digest(path)
+                elif stat.S_ISREG(status.st_mode):
+                    digests[path] = str(status.st_size) if is_large else file_digest(path)
+    return digests
+
+
+def _paths_named_by(text: str) -> dict[str, os.stat_result]:
+    if not text.strip("./*") or "\0" in text:  # a decimal point, a separator or a wildcard
+        return {}
+    inside = os.path.join(glob.escape(text), "**") if os.path.isdir(text) else text
+    named = os.path.dirname(text) if "*" in text else text  # a pattern's folder shows new matches
+    found = {}
+    for path in (named, *islice(glob.iglob(inside, recursive=True), MAX_COMPARED_FILES)):
+        if "__pycache__" not in path:
+            with suppress(OSError):
+                found[os.path.normpath(path)] = os.stat(path)
+    return found
 
 
 def _listing_digest(folder: str) -> str:
     names = sorted({*glob.glob("*", root_dir=folder)} - {"__pycache__"})
     return hashlib.sha256(repr(names).encode()).hexdigest()
-
-
-def option_paths(config: Config) -> dict[str, int]:
-    """Return the files and folders that the options of the user's code name, with their times of change.
-
-    The contents of folders and the matches of patterns are included, except hidden ones. Any may be outputs.
-    """
-    times = {}
-    for text in possible_paths([config.value_at(name) for name in chain(*CODE_SETTINGS.values())]):
-        path = os.path.expanduser(text)
-        if not path.strip("./*") or "\0" in path:  # a decimal point, a separator or a wildcard
-            continue
-        inside = os.path.join(glob.escape(path), "**") if os.path.isdir(path) else path
-        named = os.path.dirname(path) if "*" in path else path  # a pattern's folder shows new matches
-        for found in (named, *islice(glob.iglob(inside, recursive=True), MAX_COMPARED_FILES)):
-            if (os.path.isfile(found) or os.path.isdir(found)) and "__pycache__" not in found:
-                with suppress(OSError):
-                    times[os.path.normpath(found)] = os.stat(found).st_mtime_ns
-    return times
 
 
 def _find_files(value: Any) -> list[str]:

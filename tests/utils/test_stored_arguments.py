@@ -19,7 +19,7 @@ from camac_dra.utils import ConfigLoader
 from camac_dra.utils.config import config_loader
 from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.config.config_loader import as_yaml, build_config, check_storable
-from camac_dra.utils.data_files import option_paths
+from camac_dra.utils.data_files import option_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.schema.yaml_format import dump_yaml
@@ -102,7 +102,7 @@ def test_run_that_stored_lists_is_still_that_of_a_program_with_tuples():
 
 
 def test_file_that_is_given_as_a_path_is_watched_for_changes():
-    assert list(option_paths(with_option(Path(__file__)))) == [__file__]
+    assert list(option_digests(with_option(Path(__file__)))) == [__file__]
 
 
 @pytest.mark.parametrize(

@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from camac_dra.models.checkpoints import FOLDER, Checkpoint, checkpoints_in, read_checkpoint
+from camac_dra.models.checkpoints import FOLDER, checkpoints_in, read_checkpoint
 from camac_dra.training.persistence.run_directory import RunDirectory, read_sessions
-from camac_dra.utils.data_files import input_digests, option_paths
+from camac_dra.utils.data_files import input_digests, option_digests
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.catalog import MAX_LISTED
 
 
 class OutputWatch:
@@ -20,11 +19,11 @@ class OutputWatch:
     def __init__(self, config: Config) -> None:
         """Begin to watch. Call this before any environment is built."""
         self._config = config
-        self._before = option_paths(config)
+        self._before = option_digests(config)
 
     def written(self) -> set[str]:
         """Return the files and folders that have been created or modified since then."""
-        return {path for path, _ in option_paths(self._config).items() - self._before.items()}
+        return {path for path, _ in option_digests(self._config).items() - self._before.items()}
 
     def record(self, run: RunDirectory) -> None:
         """Add them to the provenance of ``run``, so that later sessions do not take them for inputs."""
@@ -36,9 +35,8 @@ def _recorded_outputs(run_dir: Path) -> set[str]:
     return {path for session in read_sessions(run_dir) for path in session.get("outputs", ())}
 
 
-def changed_inputs(run_dir: Path, checkpoint: Checkpoint, config: Config) -> set[str]:
-    """Return the code and the files of ``config`` that differ from those of the run's ``checkpoint``."""
-    before = checkpoint.state.get("data", {})
+def changed_inputs(run_dir: Path, before: Mapping[str, str], config: Config) -> set[str]:
+    """Return the code and the files of ``config`` whose digests differ from the run's, ``before``."""
     changed = {path for path, digest in input_digests(config).items() if before.get(path, digest) != digest}
     return changed - _recorded_outputs(run_dir)
 
@@ -46,13 +44,13 @@ def changed_inputs(run_dir: Path, checkpoint: Checkpoint, config: Config) -> set
 def check_same_inputs(run_dir: Path, config: Config) -> None:
     """Raise `ConfigurationError` if the run in ``run_dir``, if any, was trained with other code or files."""
     for latest in checkpoints_in(run_dir / FOLDER)[-1:]:
-        if changed := changed_inputs(run_dir, read_checkpoint(latest), config):
+        if changed := changed_inputs(run_dir, read_checkpoint(latest).state.get("data", {}), config):
             raise changed_inputs_error(run_dir, changed)
 
 
 def changed_inputs_error(run_dir: Path, changed: Iterable[str]) -> ConfigurationError:
     """Return the error for a run whose results do not hold for the ``changed`` inputs."""
     return ConfigurationError(
-        f"{', '.join(sorted(changed)[:MAX_LISTED])}: has changed since {run_dir} was trained, so its "
-        "results do not apply. Undo the change, or start anew under another --training.name or --output"
+        f"{min(changed)}: has changed since {run_dir} was trained, so its results do not apply. Undo the "
+        "change, or start anew under another --training.name (for tune and benchmark, another --output)"
     )

@@ -75,7 +75,7 @@ class CheckpointStore:
             write_checkpoint(path, checkpoint, replace=exists)
         self.prune()
         for previous in [] if exists or self.keeps_replay else checkpoints_in(self.folder)[-2:-1]:
-            with suppress(CheckpointError):  # a damaged checkpoint cannot be resumed either
+            with suppress(CheckpointError, OutputError):  # damaged, or the user has put files there
                 if (saved := read_checkpoint(previous)).state["algorithm"].get("memory"):
                     write_checkpoint(previous, saved.without_replay(), replace=True)
         return path

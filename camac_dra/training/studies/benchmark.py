@@ -31,12 +31,14 @@ from camac_dra.models.policy_loading import load_policy, saved_config
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.task import Task
-from camac_dra.training.persistence.inputs import check_same_inputs
+from camac_dra.training.persistence.inputs import changed_inputs, check_same_inputs
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
+    PROVENANCE,
     check_same_settings,
     comparable_settings,
     lock_directory,
+    recorded_data,
 )
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import (
@@ -50,6 +52,7 @@ from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.utils.data_files import input_digests
 from camac_dra.utils.errors import CamacError, ConfigurationError, WorkerStartError, check_one_of
 from camac_dra.utils.file_handler import (
     FileHandler,
@@ -241,6 +244,9 @@ def execute_runs(
             )
             if run.result() is not None:  # resuming checks the others
                 check_same_inputs(run.path, run.config)
+    for run in runs:
+        if run.algorithm == RULES and changed_inputs(run.path, recorded_data(run.path), run.config):
+            (run.path / RESULT).unlink(missing_ok=True)  # the baselines are evaluated anew
     pending = {run.name: run for run in runs if run.result() is None}
     if len(pending) < len(runs):
         log(f"{len(runs) - len(pending)} of {len(runs)} runs are already done")
@@ -348,8 +354,10 @@ class _StartFailureStopper(Stopper):
 
 def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
     """Evaluate all baselines on the test episodes, and return a summary of their results."""
+    inputs = input_digests(config)
     summary = task_for(config).baselines()
     run_dir.mkdir(parents=True, exist_ok=True)
+    FileHandler.save({"sessions": [{"data": inputs}]}, run_dir / PROVENANCE)
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
     tune.report({row["name"]: earned(row["measures"]) for row in _scored_result(summary, config)["rows"]})
     return summary
