@@ -236,17 +236,7 @@ def execute_runs(
     """
     for run in runs:
         if (run.path / CONFIG).exists():
-            text = (run.path / CONFIG).read_text(encoding="utf-8")
-            unchecked = {"training.check_memory": False}  # nothing is built
-            both = saved_config(text, str(run.path / CONFIG), unchecked, unused=CODE_SETTINGS), run.config
-            check_same_settings(
-                run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both)
-            )
-            if run.result() is not None:  # resuming checks the others
-                check_same_inputs(run.path, run.config)
-    for run in runs:
-        if run.algorithm == RULES and changed_inputs(run.path, recorded_data(run.path), run.config):
-            (run.path / RESULT).unlink(missing_ok=True)  # the baselines are evaluated anew
+            _check_stored(run)
     pending = {run.name: run for run in runs if run.result() is None}
     if len(pending) < len(runs):
         log(f"{len(runs) - len(pending)} of {len(runs)} runs are already done")
@@ -296,6 +286,20 @@ def execute_runs(
     if any(run.result() is None for name, run in pending.items() if name not in failed):
         raise KeyboardInterrupt
     return failed
+
+
+def _check_stored(run: Run) -> None:
+    """Refuse a stored run of other settings, code or data. Outdated results of baselines are deleted."""
+    text = (run.path / CONFIG).read_text(encoding="utf-8")
+    unchecked = {"training.check_memory": False}  # nothing is built
+    both = saved_config(text, str(run.path / CONFIG), unchecked, unused=CODE_SETTINGS), run.config
+    check_same_settings(run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both))
+    if run.result() is None:  # resuming checks its inputs
+        return
+    if run.algorithm != RULES:
+        check_same_inputs(run.path, run.config)
+    elif changed_inputs(run.path, recorded_data(run.path), run.config):
+        (run.path / RESULT).unlink()
 
 
 def execute_run(
