@@ -49,7 +49,7 @@ from camac_dra.utils.config.config_loader import import_callable, is_within, wit
 from camac_dra.utils.config.validation import plain, plain_settings
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.imports import HOW_TO_TRUST
+from camac_dra.utils.imports import CODE_SETTINGS, HOW_TO_TRUST
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
 from camac_dra.utils.schema.model import MOST_LIKELY
@@ -367,7 +367,8 @@ def saved_config(
     untrusted = untrusted_code(config, overrides, trust)
     if "." in config.model.type and find_model_class(config.model.type):
         config = config.with_value("model.type", str(config.model.type))
-        unused = (*unused, "model.type", "model.options")
+        unused = (*unused, "model.type")
+    unused = (*unused, *(options for code in unused for options in CODE_SETTINGS.get(code, ())))
     needed = {path: code for path, code in untrusted.items() if not any(is_within(path, s) for s in unused)}
     if needed:
         raise CheckpointError(f"{name}: {_refusal(needed)}")

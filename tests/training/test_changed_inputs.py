@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import importlib
+import json
+import os
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -12,11 +14,14 @@ import pytest
 
 from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.persistence.inputs import check_same_inputs
+from camac_dra.training.persistence.inputs import OutputWatch, check_same_inputs
+from camac_dra.training.persistence.run_directory import read_sessions
 from camac_dra.training.persistence.storage import stored
+from camac_dra.training.studies import benchmark
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.code_files import code_digests
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.utils.data_files import option_digests
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.training.small_runs import SHORT_EPISODES, SignalAfter, metrics_of, resume, train
@@ -159,3 +164,40 @@ def test_scores_of_two_rewards_never_compete(tmp_path: Path) -> None:
     before = max(scores(run))
     resume(run, environment__reward_fn=f"{__name__}.poor", training__num_episodes=24)
     assert set(scores(run)) == {before / 100}
+
+
+def test_touching_a_data_file_does_not_make_it_an_output(config):
+    watch = OutputWatch(config)
+    os.utime("data/base.txt", (1, 1))
+    write("data/steps.log", "x")
+    assert watch.written() == {"data/steps.log"}
+
+
+def test_files_of_a_huge_folder_are_compared_by_size(config, monkeypatch):
+    monkeypatch.setattr("camac_dra.utils.data_files.MAX_COMPARED_BYTES", 2)
+    assert option_digests(config)["data/base.txt"] == "3"
+
+
+def test_run_that_recorded_no_outputs_opens_although_its_log_has_grown(config):
+    """Release 0.5.0 stored the digests of logs, like those of data."""
+    write("wages/game.py", FILES["wages/game.py"].replace("self.steps == 18", "True"))
+    repeat(config)
+    provenances = list(Path().glob("**/provenance.json"))
+    assert provenances
+    for file in provenances:
+        sessions = [session for session in read_sessions(file.parent) if "outputs" not in session]
+        file.write_text(json.dumps({"sessions": sessions}))
+    write("data/steps.log", "from an evaluation")
+    assert resume(provenances[0].parent)[0] is Status.COMPLETE
+
+
+def test_benchmark_evaluates_its_baselines_anew_on_changed_data(config, monkeypatch):
+    monkeypatch.setattr(benchmark.tune, "report", lambda metrics: None)
+    run = benchmark.Run("wages", benchmark.RULES, None, config)
+    settings = {"run": {"name": run.name, "algorithm": run.algorithm}}
+    benchmark.execute_run(settings, configs={run.name: as_yaml(config)})
+    benchmark._check_stored(run)
+    assert run.result() is not None
+    write("data/base.txt", "300")
+    benchmark._check_stored(run)
+    assert run.result() is None

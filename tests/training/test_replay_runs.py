@@ -102,6 +102,16 @@ def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Pa
 
 
 @pytest.mark.slow
+def test_a_users_file_in_a_checkpoint_does_not_stop_the_run(tmp_path):
+    settings = {**SHORT_EPISODES, **KINDS["dqn"], "training.output_dir": str(tmp_path)}
+    _, run = train(build_config("test", settings | {"training.keep_checkpoints": 9}), SignalAfter(2))
+    note = checkpoints_in(run / "checkpoints")[-1] / "note.txt"
+    note.write_text("mine")
+    assert resume(run)[0] is Status.COMPLETE
+    assert note.read_text() == "mine"
+
+
+@pytest.mark.slow
 def test_resuming_without_a_saved_replay_buffer_causes_a_warning(
     root: Path, tmp_path: Path, monkeypatch
 ) -> None:

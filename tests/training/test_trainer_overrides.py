@@ -144,6 +144,13 @@ def test_checkpoint_of_an_environment_subclass_is_not_played_on_the_plain_class(
     assert checkpoint_and_config(own, own / "config.yaml", {})[1].environment.num_agents == AGENTS
 
 
+def test_saving_does_not_step_a_customised_environment(tmp_path):
+    env, steps = Environment(PROBLEM), []
+    env.step = steps.append
+    Trainer(env, policy(), {}).save_checkpoint(tmp_path / "saved")
+    assert steps == []
+
+
 def test_customised_core_is_not_evaluated_on_its_training_data(tmp_path):
     def customised(config):
         env = Environment(config)
