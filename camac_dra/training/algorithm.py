@@ -131,7 +131,7 @@ class ArrayAlgorithm:
         described in `build_algorithm`.
         """
         config = learner.configure(config)
-        self.learner = learner
+        self._learner = learner
         torch.set_num_threads(config.training.torch_threads)
         keep_freed_memory()
         self.counters = Counters()
@@ -162,6 +162,11 @@ class ArrayAlgorithm:
         from camac_dra.training.distributed.workers import LearningWorkers  # loads Ray
 
         return LearningWorkers(config, factory, learner, self._interrupted)
+
+    @property
+    def learner(self) -> Learner:
+        """The learner. To train with another one, pass it to `build_algorithm`."""
+        return self._learner
 
     @property
     def team(self) -> PolicyMapping:

@@ -333,7 +333,7 @@ def test_unknown_names_raise_attribute_error() -> None:
     import camac_dra.models
 
     for name in ("NoSuchModel", "no_such_function", "A" * 60 + "_"):
-        with pytest.raises(AttributeError, match=f"has no attribute '{name}'"):
+        with pytest.raises(AttributeError, match=f"No camac_dra.models attribute {name}"):
             getattr(camac_dra.models, name)
     for name in camac_dra.models.__all__:
         assert getattr(camac_dra.models, name).__name__ == name

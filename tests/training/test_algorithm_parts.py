@@ -1,15 +1,9 @@
-"""A program can replace an algorithm's learner or env runner."""
-
-from unittest.mock import Mock
+"""An algorithm's parts cannot be replaced, since training would go on with the old ones."""
 
 import pytest
 
 
-@pytest.mark.parametrize(("part", "method"), [("learner", "learn"), ("env_runner", "sample")])
-def test_training_uses_an_assigned_part(make, part, method):
-    algorithm = make()
-    original = getattr(algorithm, part)
-    replacement = Mock(wraps=original)
-    setattr(algorithm, part, replacement)
-    algorithm.train()
-    getattr(replacement, method).assert_called_once()
+@pytest.mark.parametrize("part", ["learner", "env_runner", "processes"])
+def test_assigning_a_part_is_refused(make, part):
+    with pytest.raises(AttributeError, match=part):
+        setattr(make(), part, object())

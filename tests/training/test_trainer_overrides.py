@@ -180,9 +180,9 @@ def test_evaluation_and_checkpoint_use_the_better_action_mode(tmp_path):
     for parameter in model.parameters():
         parameter.data.zero_()
     trainer = Trainer(Varied(PROBLEM), model, {})
-    trainer.save_checkpoint(tmp_path / "saved")
     assert trainer.evaluate(2, action_mode="most_likely")["avg_reward"] == AGENTS * STEPS
     assert trainer.evaluate(2) == trainer.evaluate(2, action_mode="sampled")
+    trainer.save_checkpoint(tmp_path / "saved")
     assert load_policy(tmp_path / "saved").action_mode == "sampled"
 
 

@@ -29,14 +29,10 @@ REASONS = {
     "deployment/plants/guard_process.py": "a function of this package, which the parent process names",
     **dict.fromkeys(
         [
-            "apps/planning/__init__.py",
-            "coordination/__init__.py",
             "deployment/runtime/deployment.py",
-            "environment/__init__.py",
             "environment/observations/observer.py",
-            "migrations/names.py",
+            "migrations/stored_names.py",
             "models/__init__.py",
-            "training/__init__.py",
             "training/algorithms/learner.py",
             "training/online_learning.py",
             "training/studies/benchmark.py",
