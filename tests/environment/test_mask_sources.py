@@ -10,6 +10,7 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.environment import ForeignVectorEnvironment
+from camac_dra.training.evaluation.third_party.random_play import RandomActions
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.test_foreign_answers import Scripted
 
@@ -70,7 +71,13 @@ def test_other_values_under_these_names_mask_nothing(entry: dict[str, Any]) -> N
 
 @pytest.mark.parametrize(
     ("key", "value"),
-    [("mask", [1, 0, 1]), ("legal_moves", ["e2e4"]), ("legal_actions", [1, 3]), ("action_masks", [1, 0])],
+    [
+        ("mask", [1, 0, 1]),
+        ("legal_moves", ["e2e4"]),
+        ("legal_actions", [1, 3]),
+        ("action_masks", [1, 0]),
+        ("invalid_action_mask", [1, 0, 1]),
+    ],
 )
 def test_unclear_masks_are_refused(key: str, value: Any) -> None:
     with pytest.raises(ConfigurationError, match=f"cannot tell the valid actions .* from {key}"):
@@ -113,3 +120,25 @@ class Battle(gymnasium.Env):
 
 def test_a_wrapped_gymnasium_environment_has_a_row_of_available_actions_for_each_agent() -> None:
     assert masks_of(gymnasium.Wrapper(Battle())) == [ROWS, ROWS[::-1]]
+
+
+def test_masks_come_from_a_wrapper_between_others():
+    class Masking(gymnasium.Wrapper):
+        def action_masks(self):
+            return ROWS[::-1]
+
+    assert masks_of(gymnasium.Wrapper(Masking(Battle())), 0) == [ROWS[::-1]]
+
+
+def test_a_mask_of_logits_is_refused():
+    with pytest.raises(ConfigurationError, match="must be 1 for valid actions"):
+        masks_of(Three({"a": {"action_mask": [0.0, 0.0, -1e9]}}))
+
+
+@pytest.mark.parametrize("key", ["action_mask", "actionMask", "allowed_actions"])
+def test_the_random_baseline_takes_only_valid_actions(key):
+    env = ForeignVectorEnvironment(lambda: Three(own(key, VALID)))
+    env.reset()
+    baseline = RandomActions(0)
+    drawn = {(agent, int(action)) for _ in range(50) for agent, action in baseline(env).items()}
+    assert drawn == {("a", 0), ("a", 2), ("b", 1)}

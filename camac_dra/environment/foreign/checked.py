@@ -17,6 +17,7 @@ from functools import partial
 from itertools import compress
 from typing import Any
 
+import gymnasium
 import numpy as np
 
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
@@ -181,8 +182,10 @@ class CheckedEnvironment:
         self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), spaces.observation.dtype)
         self.masks = None if spaces.masks is None else spaces.masks.copy()
         self.masked_agents: set[Hashable] = set()
-        inner = env.env if isinstance(env, GymnasiumEnvironment) else getattr(env, "aec_env", None)
-        layers = env, inner, getattr(env, "unwrapped", None)
+        layers = [env, env.env if isinstance(env, GymnasiumEnvironment) else getattr(env, "aec_env", None)]
+        while isinstance(layers[-1], gymnasium.Wrapper):  # which does not pass on attributes
+            layers.append(layers[-1].env)
+        layers.append(getattr(env, "unwrapped", None))
         methods = (getattr(layer, name, None) for layer in layers for name in MASK_METHODS)
         self._mask_method = next(filter(callable, methods), None)
         self._generators = OwnGenerators(env)
@@ -529,7 +532,7 @@ def call_failed(env: Any, method: str, error: Exception) -> ConfigurationError:
     last = traceback.extract_tb(error.__traceback__)[-1]
     return ConfigurationError(
         f"{_class_name(env)}.{method}() raised {type(error).__name__}: {error} "
-        f"({last.filename}, line {last.lineno})"
+        f"({last.filename}, line {last.lineno})" + f". {OLD_GYM}" * ("keyword argument 'seed'" in str(error))
     )
 
 

@@ -15,13 +15,18 @@ from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.values import describe_value, to_real_array
 from camac_dra.utils.errors import ConfigurationError
 
-_UNCLEAR = ("mask", "masks")  # may also mark living agents, or forbidden actions
+# These may also mark living agents, or forbidden actions.
+_UNCLEAR = ("mask", "masks", "invalid_action_mask", "invalid_action_masks", "invalid_actions_mask")
+_OF_ACTIONS = (MASK, "action_masks", "actions_mask", "actionMask")
 MASK_NAMES = frozenset(
     f"{kind}_{noun}"
-    for kind in ("avail", "available", "legal", "valid")
-    for noun in ("actions", "moves", "action_mask", "actions_mask")
-).union((MASK, "action_masks", "valid_avail_actions_mask"), _UNCLEAR)
-MASK_METHODS = (MASK, "action_masks", "get_action_mask", "get_action_masks", "get_avail_actions")
+    for kind in ("allowed", "avail", "available", "feasible", "legal", "valid")
+    for noun in ("actions", "moves", *_OF_ACTIONS)
+).union(_OF_ACTIONS, ["legal_mask", "valid_avail_actions_mask"], _UNCLEAR)
+MASK_METHODS = (
+    *(MASK, "action_masks", "valid_action_mask", "legal_actions"),
+    *("get_action_mask", "get_action_masks", "get_avail_actions", "get_legal_actions", "get_valid_actions"),
+)
 
 
 def mask_entries(container: Any) -> list[tuple[str, Any]]:
@@ -40,7 +45,7 @@ def agent_part(value: Any, names: Sequence[Hashable], index: int, space: spaces.
 
 
 def as_mask(key: str, value: Any, space: spaces.Space[Any]) -> Any:
-    """Return the mask that ``value`` stands for: flags, or a list of valid actions. None if it is no mask.
+    """Return the mask that ``value`` stands for: flags, or a list of valid actions. None if it is neither.
 
     Raises:
         ConfigurationError: ``value`` has neither form, or its meaning is unclear.
@@ -51,7 +56,7 @@ def as_mask(key: str, value: Any, space: spaces.Space[Any]) -> Any:
     is_flags = parts is not None and all(np.isin(part, (0, 1)).all() for part in parts)
     if key in _UNCLEAR and not is_flags:
         return None
-    means_flags = "mask" in key or (is_flags and key.endswith("avail_actions"))  # as in SMAC
+    means_flags = "mask" in key.lower() or (is_flags and key.endswith("avail_actions"))  # as in SMAC
     listed = None if means_flags else _listed_actions(value, space)
     if key in _UNCLEAR or is_flags == (listed is not None):
         raise ConfigurationError(
@@ -86,5 +91,5 @@ def check_observed_masks(common: CommonSpaces, masked_agents: Collection[str]) -
                 raise ConfigurationError(
                     f"environment.factory: the observation of {name!r} has the entry {key!r}, which would "
                     f"not mask any action. Name it {MASK!r}, or add an {MASK!r} to the agent's info. If it "
-                    "is no action mask, give it another name"
+                    "is not an action mask, give it another name"
                 )

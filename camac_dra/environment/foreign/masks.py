@@ -43,6 +43,8 @@ def possible_actions(name: Hashable, space: spaces.Space[Any], *sources: Any) ->
                 f"the {MASK!r} of {name!r} has shapes {_shapes(mask)}, which do not match the action space "
                 f"{space}. {_advice(sizes)}"
             )
+        if parts[0].dtype.kind == "f" and any(part.min() < 0 for part in parts):  # added to the logits
+            raise ConfigurationError(f"the {MASK!r} of {name!r} must be 1 for valid actions and 0 for others")
         possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
     return [part if part.any() else ~part for part in possible]
 

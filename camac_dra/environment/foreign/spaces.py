@@ -92,6 +92,7 @@ class CommonSpaces:
         self.masks = None
         self._unit_scale = False
         self.names = list(names)
+        self._indices = {name: index for index, name in enumerate(names)}
         self.own_observations = list(observations)
         self.own_actions = list(actions)
         self.masked = any(map(_has_mask, observations))
@@ -121,6 +122,13 @@ class CommonSpaces:
             row[: len(component)] = component
             row[len(component) :] = False
         return mask.ravel()
+
+    def own_masks(self, name: Hashable, masks: Any) -> list[np.ndarray] | None:
+        """Return an agent's part of ``masks`` (1, N, A) by component, or None if it allows every action."""
+        index = self._indices[name]
+        rows = masks[0, index].reshape(-1, self._max_choices)
+        parts = [row[:size] for row, size in zip(rows, choices(self.own_actions[index]), strict=False)]
+        return None if all(part.all() for part in parts) else parts
 
     def write(self, row: np.ndarray, index: int, value: Any) -> None:
         """Convert ``value``, an observation of agent ``index``, to the common space and store it in ``row``.
