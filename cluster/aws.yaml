@@ -51,7 +51,7 @@ file_mounts:
   ~/camac-dra/.rsync-exclude: .rsync-exclude  # in any folder but the project's, Ray stops here and copies nothing
   ~/camac-dra: .
   ~/.ray/auth_token: ~/.ray/auth_token
-rsync_filter: [.rsync-exclude, .gitignore]
+rsync_filter: [.rsync-exclude, .gitignore, .rayignore]
 # These come first, and also apply to `ray rsync-down`. A pattern after "+ " is copied.
 rsync_exclude: ["+ /.rsync-exclude", "+ .rayignore", "+ /camac_dra/**/credentials.py", .git, .venv, .env, __pycache__]
 

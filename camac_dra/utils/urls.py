@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 _PASSWORD = re.compile(r"^[^/]*//[^/?]*:([^?]*)@")
-_KEY = re.compile(r"(?i)[?&][\w-]*(?:sig(?!nal)|token|secret|key|pass|pwd|auth)[^=&#]*=?([^&#]*)")
+_KEY = re.compile(r"(?i)[?&][\w-]*(?:sig(?!n(?!ature))|token|secret|key|pass|pwd|auth)[^=&#]*=?([^&#]*)")
 _AFTER_SCHEME = re.compile(r"(?s)(?<=://)(?:[^/?#]*@)?(?P<host>(?:\[[^]/]*]|[\w.-]*)(?::\d+)?)/?(?P<rest>.*)")
 
 

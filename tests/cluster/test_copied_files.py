@@ -24,9 +24,9 @@ PRIVATE = [
         "api_keys/db.txt",
         "secrets.py",
     ),
-    *("runs/a/metrics.json", "wages.csv", "deep/private/a.txt"),
+    *("runs/a/metrics.json", "wages.csv", "deep/private/a.txt", "large.bin"),
 ]
-IGNORE_FILES = {".gitignore": "wages.csv\n", "deep/.gitignore": "private/\n"}
+IGNORE_FILES = {".gitignore": "wages.csv\n", "deep/.gitignore": "private/\n", ".rayignore": "large.bin\n"}
 PUBLIC = {"depot.py", "keys.csv", "secretary.txt", "deep/runs/demand.csv", "deep/results/a.csv"}
 
 
@@ -85,7 +85,7 @@ def test_every_list_of_credentials_is_the_packages(file, form):
 
 
 def test_launcher_holds_back_credentials_and_what_git_ignores(launcher, project, tmp_path):
-    assert rsync(launcher, f"{project}/", tmp_path / "node") == {*PUBLIC, ".rsync-exclude"}
+    assert rsync(launcher, f"{project}/", tmp_path / "node") == {*PUBLIC, ".rsync-exclude", ".rayignore"}
 
 
 def test_job_and_address_hold_back_the_same(project, tmp_path):

@@ -110,6 +110,13 @@ def test_plant_raises_on_an_error_status_a_redirect_or_a_truncated_body(
 
 
 @pytest.mark.slow
+def test_token_that_an_answer_repeats_is_not_quoted():
+    with serving(lambda request: request.reply({"echo": request.headers["Authorization"]})) as url:
+        response = HttpClient(url).request("GET", "/state", token="invented-token")
+    assert response.json() == {"echo": "Bearer ..."}
+
+
+@pytest.mark.slow
 def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 10)
     with serving(lambda request: request.reply(IDLE)) as url:

@@ -40,6 +40,8 @@ MAX_RESPONSE_BYTES = 2**26  # per response
 RETRY = Retry(total=3, status_forcelist=(429, 500, 502, 503, 504), allowed_methods=None, backoff_factor=0.2)
 MAX_RETRY_AFTER = 120.0  # seconds: the cap on Retry-After
 _POOL_SIZE = 64  # idle connections to keep; more than any plant has threads
+_PUBLIC = ("Content-Type", "Accept", "User-Agent")  # any other header is a credential
+_MIN_SECRET_LENGTH = 8  # a shorter text may occur in an answer by chance
 _TRANSPORT_ERRORS = (HTTPError, HTTPException, OSError, ValueError)
 
 
@@ -152,7 +154,7 @@ class HttpClient:
         headers = {**defaults, **(headers or {})}
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        has_token = bool(headers.keys() - defaults.keys())
+        has_token = bool(headers.keys() - _PUBLIC)
         stays_local = self._proxy is None and _is_loopback(str(self._target.hostname))
         if (has_token or keys_in(path)) and self._tls is None and not stays_local:
             secret = self._token_name if has_token else "the key in the URL"
@@ -223,6 +225,9 @@ class HttpClient:
                 raise PlantError(f"{url}: the response exceeds the limit of {MAX_RESPONSE_BYTES} bytes")
             response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
         retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
+        secrets = [value.rpartition(" ")[2] for name, value in request.headers.items() if name not in _PUBLIC]
+        for secret in (*secrets, *keys_in(request.path)):  # errors quote answers, which may repeat them
+            body = body.replace(secret.encode(), b"...") if len(secret) >= _MIN_SECRET_LENGTH else body
         return HttpResponse(url, response.status, response.reason or "", body, retry_after)
 
     def _urlopen(self, request: _Request) -> BaseHTTPResponse:

@@ -12,11 +12,9 @@ from http.client import responses
 from camac_dra.deployment.plants.http_client import HttpClient, HttpResponse
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.base import SECONDS
-from camac_dra.utils.urls import keys_in
 
 _URL = re.compile(r"(?P<origin>\w+://[^/?#]*)/?(?P<path>[^#]*)")
 _TIME = re.compile(r"\{now(?:(?P<count>[+-]\d{1,4})(?P<unit>min|h|d))?\}")
-_MIN_TOKEN_LENGTH = 8  # a shorter text may occur in an answer by chance
 _ACCEPT = {"Accept": "application/json, text/csv, */*;q=0.1"}
 
 
@@ -55,11 +53,7 @@ class PriceService:
         with closing(self._client):
             token = self._log_in() if self._login else self._secret
             headers = {self._header: token} if self._header else {"Authorization": f"Bearer {token}"}
-            body = self._get(_TIME.sub(format_time, self._path), headers if token else {}).body
-        for secret in (token, *keys_in(self._path)):  # errors quote an unreadable answer, which may repeat it
-            if len(secret) >= _MIN_TOKEN_LENGTH:
-                body = body.replace(secret.encode(), b"...")
-        return body
+            return self._get(_TIME.sub(format_time, self._path), headers if token else {}).body
 
     def _log_in(self) -> str:
         """Return a new token. Each download gets its own, so none can expire."""

@@ -16,6 +16,8 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes
 from camac_dra.utils.urls import keys_in
 
+_USE_PROVIDERS_VARIABLES = "Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or your provider's equivalent"
+
 
 def is_url(location: str) -> bool:
     """Return whether a location is a URL rather than a path."""
@@ -28,15 +30,11 @@ def url_below(url: str, name: str) -> str:
     return f"{base.rstrip('/')}/{name}{mark}{options}"
 
 
-def check_no_credentials(url: str, option: str) -> None:
-    """Raise `ConfigurationError` if a URL contains credentials.
-
-    The command line is saved with the run, so credentials in the URL would be saved too.
-    """
+def check_no_credentials(url: str, option: str, remedy: str = _USE_PROVIDERS_VARIABLES) -> None:
+    """Raise `ConfigurationError` if a URL contains credentials, which would be saved with the run."""
     if keys_in(url):
         raise ConfigurationError(
-            f"{option}: the URL must not contain credentials, because the command line is saved with the "
-            "run. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or your storage provider's equivalent"
+            f"{option}: the URL must not contain credentials, because it is saved with the run. {remedy}"
         )
 
 

@@ -79,14 +79,13 @@ def _git_files(folder: Path) -> list[str]:
 
 def _git(folder: Path, *arguments: str, stdin: str = "", check: bool = True) -> str:
     """Return git's output. The exit code 1, which means that nothing was found, passes the ``check``."""
+    command, names = ["git", *arguments], os.fsencode(stdin)
     try:
-        done = subprocess.run(
-            ["git", *arguments], cwd=folder, input=os.fsencode(stdin), capture_output=True, check=False
-        )
-    except OSError as error:
-        raise ConfigurationError(f"Install git, which tells the upload what to leave out: {error}") from None
+        done = subprocess.run(command, cwd=folder, input=names, capture_output=True, check=False, timeout=30)
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise ConfigurationError(f"Install git, which the upload needs for ignore files: {error}") from None
     if check and done.returncode not in (0, 1):
-        raise ConfigurationError(f"git cannot tell what to leave out: {os.fsdecode(done.stderr).strip()}")
+        raise ConfigurationError(f"git check-ignore failed: {os.fsdecode(done.stderr).strip()}")
     return os.fsdecode(done.stdout)
 
 

@@ -24,16 +24,17 @@ UNNEEDED_NAMES = (".git", ".gitignore", ".rayignore", ".*_cache", "__pycache__",
 # Besides hidden files. Ray's launcher leaves its private key and configuration in the home folder.
 # .rsync-exclude, cluster/job.yaml and cluster/Dockerfile.dockerignore repeat these names.
 CREDENTIAL_NAMES = (
-    *("*.pem", "*.key", "*.key.*", "*.p8", "*.p12", "*.pfx", "*.ppk", "*.jks", "*.keystore", "*.keytab"),
-    *("*.kdbx", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*_key", "*private_key*", "api_key*"),
-    *("key.json", "*credentials*", "secret.*", "secrets.*", "client_secret*", "token.*", "auth_token"),
-    *("*.env", "_netrc", "service*account*.json", "*accesskeys.csv", "rootkey.csv", "kaggle.json"),
-    *("kubeconfig*", "*.tfstate*", "ray_bootstrap_*"),
+    *("*.pem", "*.pem.*", "*.key", "*.key.*", "*.p8", "*.p12", "*.pfx", "*.ppk", "*.jks", "*.keystore"),
+    *("*.keytab", "*.kdbx", "id_rsa*", "id_dsa*", "id_ecdsa*", "id_ed25519*", "*_key", "*private?key*"),
+    *("*api?key*", "*apikey*", "key.json", "*credentials*", "secret", "secret.*", "secrets.*", "_netrc"),
+    *("client?secret*", "token", "token.*", "*_token", "*_token.txt", "*_token.json", "password*.txt"),
+    *("*.env", "*.env.*", "service*account*.json", "*accesskeys.csv", "rootkey.csv", "kaggle.json"),
+    *("*kubeconfig*", "kube?config*", "*.tfstate*", "*.tfvars", "ray_bootstrap_*"),
 )
 CREDENTIAL_FOLDERS = ("secrets", "credentials")  # each of their files is a credential
 PRIVATE_KEY = re.compile(
     rb"BEGIN [A-Z0-9 ]*PRIVATE KEY"  # PEM, OpenSSH and PGP, also inside JSON or YAML
-    rb"|PuTTY-User-Key-File-|AGE-SECRET-KEY-1|client-key-data"  # the last is in a kubeconfig
+    rb"|PuTTY-User-Key-File-|AGE-SECRET-KEY-1|client-key-data|\ncurrent-context:"  # and kubeconfigs
     rb"|\A\x30(?:[\x20-\x7f]|\x81.|\x82..)\x02\x01[\x00\x01\x03][\x02\x04\x30]",  # DER: a sequence, a version
     re.DOTALL,
 )
@@ -139,7 +140,9 @@ def holds_home(folder: Path) -> bool:
 
 def is_private(path: Path) -> bool:
     """Return whether ``path`` is hidden, is named like a credential, or is a file with a private key."""
-    if path.name.startswith(".") or _has_credential_name(path) or _has_credential_name(path.resolve()):
+    target = path.resolve()
+    names = {path.name, *({*target.parts} - {*path.parent.resolve().parts})}  # a link may lead into ~/.ssh
+    if any(name[:1] == "." for name in names) or _has_credential_name(path) or _has_credential_name(target):
         return True
     if not is_readable(path):
         return False

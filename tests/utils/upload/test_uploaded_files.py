@@ -198,6 +198,14 @@ def test_credential_travels_only_if_it_is_named(project, name):
     assert is_sent()
 
 
+def test_links_into_hidden_folders_and_kubeconfigs_of_any_name_stay_behind(project):
+    project.write({"../.ssh/config": "invented", "../.netrc": "invented"})
+    project.write({"cluster.yaml": "kind: Config\ncurrent-context: invented\n"})
+    for link, target in {"ssh": "../.ssh", "hosts": "../.ssh/config", "logins": "../.netrc"}.items():
+        (project.folder / link).symlink_to(target)
+    assert project.upload() == {"depot.py"}
+
+
 def test_credentials_in_other_spellings_and_behind_links_stay_behind(project):
     names = [
         "aws_credentials",
