@@ -44,6 +44,7 @@ from camac_dra.training.global_generators import preserved_global_generators, se
 from camac_dra.training.improvement import is_still_improving
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, changed_inputs_error
+from camac_dra.training.persistence.rescoring import validate_again
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -56,13 +57,13 @@ from camac_dra.training.persistence.run_directory import (
     has_only_startup_files,
     recorded_data,
 )
+from camac_dra.training.persistence.stores import check_no_credentials, is_url
 from camac_dra.training.resume_command import with_setting
-from camac_dra.training.revalidation import validate_again
 from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.training.worker_check import check_workers
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
-from camac_dra.utils.config.code_settings import trust_arguments
+from camac_dra.utils.config.code_settings import find_code_settings, iter_strings, trust_arguments
 from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
@@ -82,7 +83,12 @@ _LIMITS = {
     Status.STOPPED_EARLY: "training.early_stopping_patience",
 }
 # The settings that leave the result of a finished run valid.
-_NEUTRAL_SETTINGS = {*_LIMITS.values(), *(f"training.{name}" for name in SESSION_SETTINGS)}
+_NEUTRAL_SETTINGS = {
+    *_LIMITS.values(),
+    *(f"training.{name}" for name in (*SESSION_SETTINGS, "check_memory", "check_workers")),
+    *("training.checkpoint_interval", "training.checkpoint_replay", "training.keep_checkpoints"),
+    *("environment.own_process", "environment.process_timeout"),
+}
 
 logger = logging.getLogger(__name__)
 
@@ -134,7 +140,7 @@ class Experiment:
         run.checkpoints.keep = training.keep_checkpoints
         started = time.monotonic()
         with ExitStack() as stack:
-            stack.callback(outputs.record, run)  # when all environments are closed
+            stack.callback(outputs.record, run, after_training=True)  # when all environments are closed
             stack.enter_context(spare_processes())
             stack.enter_context(task_for(config, probe=False).prepared_checks())
             processes = count_extra_processes(config)
@@ -178,7 +184,7 @@ class Experiment:
                 self.loop = TrainingLoop(config, self.algorithm, run, options.display, options.address)
             self.loop.startup_seconds = startup_seconds
             stack.enter_context(reused_instances())
-            outputs.record(run)  # also at once, since the process may be killed
+            outputs.record(run)
             self._session = stack.pop_all()
 
     @classmethod
@@ -192,6 +198,9 @@ class Experiment:
             OutputError: the folder cannot be written, or the disk is full.
         """
         options = options or SessionOptions()
+        for setting, value in find_code_settings(config).items():
+            for url in filter(is_url, iter_strings(value)):
+                check_no_credentials(url, setting, "Let your code read them from an environment variable")
         outputs = OutputWatch(config)
         config = fit_run_to_data(config)
         probes_later = is_spread(config.training.num_workers)  # with the workers' help
@@ -279,19 +288,19 @@ class Experiment:
             undo.callback(experiment.close)
             with reporting_corruption(source):
                 experiment.loop.restore(checkpoint.without_replay() if changed else checkpoint)
-            outdating = changed | (changes.keys() - _NEUTRAL_SETTINGS) if same_command else changed
-            experiment._check_finished(checkpoint, changes, outdating)
+            invalidating = changed | (changes.keys() - _NEUTRAL_SETTINGS) if same_command else changed
+            experiment._check_finished(checkpoint, changes, invalidating)
             if not experiment.was_finished:
                 experiment._begin_session(source, checkpoint, changed, options.display)
             undo.pop_all()
         return experiment
 
     def _check_finished(
-        self, checkpoint: Checkpoint, changes: Mapping[str, Any], outdating: set[str]
+        self, checkpoint: Checkpoint, changes: Mapping[str, Any], invalidating: set[str]
     ) -> None:
         """Warn if nothing is left to train after ``checkpoint``, and set ``was_finished``.
 
-        ``changes`` are the changed settings. ``outdating`` names the changes that void a finished result.
+        ``changes`` are the changed settings. ``invalidating`` changes make a finished result invalid.
         """
         later = self.run.checkpoints.later_than(checkpoint.iteration)
         recorded = None if later else self.run.read_metrics().get("status")
@@ -303,8 +312,8 @@ class Experiment:
         if status is None:
             return
         self.was_finished = recorded in [final.value for final in _LIMITS]
-        if self.was_finished and outdating:
-            raise changed_inputs_error(self.run.path, outdating)
+        if self.was_finished and invalidating:
+            raise changed_inputs_error(self.run.path, invalidating)
         logger.warning(
             "%s: nothing is left to train (%s after %d episodes). To train further, raise --%s",
             self.run.path,

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import ast
+import glob
 import hashlib
 import os
 import re
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import lru_cache
 from importlib.machinery import all_suffixes
 from pathlib import Path
 
@@ -16,32 +18,56 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import UNIMPORTABLE
 from camac_dra.utils.upload.user_code import code_of, is_users, top_level_module
 
+_DOTTED_NAME = re.compile(r"[A-Za-z_]\w*([.:]\w+)+")  # as for importlib, or in a registry
+_FILE_NAME = re.compile(r"(?![*/]\W)[\w ./~*-]{1,200}\.[A-Za-z]\w*")
+
 
 def code_digests(config: Config) -> dict[str, str]:
     """Return the digests of the modules that ``config`` names, and of the user's modules that they import.
 
     Keys are paths below the import root. Nothing is imported, and comments and formatting are ignored.
     """
+    return {name: hashlib.sha256(content).hexdigest() for name, _, content, _ in sorted(_modules(config))}
+
+
+def paths_in_code(config: Config) -> Iterator[str]:
+    """Yield the file names and patterns in the user's modules, also beside a module and in its subfolders."""
+    for _, file, _, texts in _modules(config):
+        for text in filter(_FILE_NAME.fullmatch, texts):
+            beside = (*glob.glob(text, root_dir=file.parent), *glob.glob(f"*/{text}", root_dir=file.parent))
+            yield from (text, *(os.path.relpath(file.parent / name) for name in beside))
+
+
+def _modules(config: Config) -> Iterator[tuple[str, Path, bytes, frozenset[str]]]:
+    """Yield each module's path below its import root, its file, its code, and the user's strings in it."""
     named = {
         text.removeprefix(UNIMPORTABLE)
         for text in iter_strings(find_code_settings(config))
         if top_level_module(text) not in (None, "camac_dra")
     }
-    digests: dict[str, str] = {}
+    seen = set()
     pending = [file for name in named for file in _module_files(name)]
     while pending:
         root, file = pending.pop()
-        relative = file.relative_to(root)
-        if relative.as_posix() in digests:
+        if (relative := file.relative_to(root)) in seen:
             continue
-        content = file.read_bytes()
-        with suppress(SyntaxError, ValueError, RecursionError):  # a compiled or generated module
-            tree = ast.parse(content)
-            content = ast.unparse(tree).encode()
-            imported = set(_imports(tree, relative.parent.parts)) if is_users(file) else ()
-            pending += [found for name in imported for found in _module_files(name) if is_users(found[1])]
-        digests[relative.as_posix()] = hashlib.sha256(content).hexdigest()
-    return dict(sorted(digests.items()))
+        seen.add(relative)
+        code, texts, imported = _parse(file.read_bytes(), relative.parent.parts)
+        if not is_users(file):
+            texts = imported = frozenset()
+        pending += [found for name in imported for found in _module_files(name) if is_users(found[1])]
+        yield relative.as_posix(), file, code, texts
+
+
+@lru_cache(maxsize=1024)
+def _parse(content: bytes, package: tuple[str, ...]) -> tuple[bytes, frozenset[str], frozenset[str]]:
+    """Return a module's code without comments, its strings, and the dotted names that it may import."""
+    with suppress(SyntaxError, ValueError, RecursionError):  # a compiled or generated module
+        tree = ast.parse(content)
+        texts = frozenset(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
+        imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts)))
+        return ast.unparse(tree).encode(), texts, imported
+    return content, frozenset(), frozenset()
 
 
 def _module_files(name: str) -> Iterator[tuple[Path, Path]]:
@@ -55,12 +81,10 @@ def _module_files(name: str) -> Iterator[tuple[Path, Path]]:
 
 
 def _imports(tree: ast.AST, package: tuple[str, ...]) -> Iterator[str]:
-    """Yield the dotted names that a module of ``package`` imports, or registers as ``module:name``."""
+    """Yield the dotted names that a module of ``package`` imports."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             parent = package[: len(package) + 1 - node.level] if node.level else ()
             yield from (".".join(filter(None, (*parent, node.module, alias.name))) for alias in node.names)
-        elif isinstance(node, ast.Constant) and re.fullmatch(r"\w[\w.]*:\w+", str(node.value)):
-            yield str(node.value)

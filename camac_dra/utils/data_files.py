@@ -12,7 +12,7 @@ from itertools import chain, islice
 from pathlib import Path
 from typing import Any
 
-from camac_dra.utils.code_files import code_digests
+from camac_dra.utils.code_files import code_digests, paths_in_code
 from camac_dra.utils.imports import CODE_SETTINGS
 from camac_dra.utils.schema import Config
 from camac_dra.utils.upload.manifest import MAX_COMPARED_BYTES, MAX_COMPARED_FILES, file_digest
@@ -35,13 +35,14 @@ def input_digests(config: Config) -> dict[str, str]:
 
 
 def option_digests(config: Config) -> dict[str, str]:
-    """Return the digests of the files and folders that the options of the user's code name, by path.
+    """Return the digests of the files and folders that the user's code or its options name, by path.
 
     The contents of folders and the matches of patterns are included, except hidden ones. Any may be outputs.
     If these exceed `MAX_COMPARED_BYTES`, only their sizes count.
     """
     digests = {}
-    for text in possible_paths([config.value_at(name) for name in chain(*CODE_SETTINGS.values())]):
+    options = [config.value_at(name) for name in chain(*CODE_SETTINGS.values())]
+    for text in sorted({*possible_paths(options), *paths_in_code(config)}):
         found = _paths_named_by(os.path.expanduser(text))
         is_large = len(found) > 1 and sum(status.st_size for status in found.values()) > MAX_COMPARED_BYTES
         for path, status in found.items():

@@ -14,14 +14,14 @@ import pytest
 
 from camac_dra.models.checkpoints import checkpoints_in, read_manifest
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.persistence.inputs import OutputWatch, check_same_inputs
+from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, check_same_inputs
 from camac_dra.training.persistence.run_directory import read_sessions
 from camac_dra.training.persistence.storage import stored
 from camac_dra.training.studies import benchmark
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.code_files import code_digests
 from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.data_files import option_digests
+from camac_dra.utils.data_files import input_digests, option_digests
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.training.small_runs import SHORT_EPISODES, SignalAfter, metrics_of, resume, train
@@ -201,3 +201,35 @@ def test_benchmark_evaluates_its_baselines_anew_on_changed_data(config, monkeypa
     write("data/base.txt", "300")
     benchmark._check_stored(run)
     assert run.result() is None
+
+
+def test_data_that_are_edited_while_a_run_is_open_do_not_become_an_output(config):
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        write("data/base.txt", "300")
+    with pytest.raises(ConfigurationError, match=r"^data/base\.txt: has changed"):
+        check_same_inputs(experiment.run.path, config)
+
+
+@pytest.mark.parametrize(
+    ("line", "name"),
+    [
+        ("FILE = 'demand.csv'", "demand.csv"),
+        ("FILE = Path(__file__).parent / 'tables' / 'demand.csv'", "wages/tables/demand.csv"),
+        ("def load(): return importlib.import_module('wages.unused')", "wages/unused.py"),
+    ],
+)
+def test_files_that_only_the_code_names_are_inputs(config, line, name):
+    write("wages/game.py", f"{FILES['wages/game.py']}\n{line}\n")
+    write(name, "1")
+    before = input_digests(config)
+    write(name, "2")
+    assert changed_inputs(Path("run"), before, config) == {name}
+
+
+def test_a_key_in_an_options_url_is_never_stored(config, tmp_path):
+    options = {**config.environment.factory_options, "feed": "https://prices.example/day?api_key=invented"}
+    with pytest.raises(ConfigurationError, match="factory_options: the URL must not contain") as caught:
+        Experiment.start(config.with_value("environment.factory_options", options))
+    assert "invented" not in str(caught.value)
+    assert not list(tmp_path.glob("**/config.yaml"))

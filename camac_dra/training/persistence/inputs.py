@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from camac_dra.models.checkpoints import FOLDER, checkpoints_in, read_checkpoint
@@ -20,15 +22,28 @@ class OutputWatch:
         """Begin to watch. Call this before any environment is built."""
         self._config = config
         self._before = option_digests(config)
+        self._filled = set(filter(_has_content, self._before))
 
     def written(self) -> set[str]:
         """Return the files and folders that have been created or modified since then."""
         return {path for path, _ in option_digests(self._config).items() - self._before.items()}
 
-    def record(self, run: RunDirectory) -> None:
-        """Add them to the provenance of ``run``, so that later sessions do not take them for inputs."""
-        if outputs := self.written() - _recorded_outputs(run.path):
+    def record(self, run: RunDirectory, *, after_training: bool = False) -> None:
+        """Add them to the provenance of ``run``, so that later sessions do not take them for inputs.
+
+        During training, the user may edit the data. So only new or empty paths, and those in a folder of
+        outputs, count ``after_training``.
+        """
+        known = _recorded_outputs(run.path)
+        data = {path for path in self._filled if after_training and os.path.dirname(path) not in known}
+        if outputs := self.written() - known - data:
             run.add_provenance({**provenance(), "outputs": sorted(outputs)})
+
+
+def _has_content(path: str) -> bool:
+    with suppress(OSError):  # a temporary file
+        return bool(os.listdir(path) if os.path.isdir(path) else os.path.getsize(path))
+    return False
 
 
 def _recorded_outputs(run_dir: Path) -> set[str]:
@@ -52,5 +67,5 @@ def changed_inputs_error(run_dir: Path, changed: Iterable[str]) -> Configuration
     """Return the error for a run whose results do not hold for the ``changed`` inputs."""
     return ConfigurationError(
         f"{min(changed)}: has changed since {run_dir} was trained, so its results do not apply. Undo the "
-        "change, or start anew under another --training.name (for tune and benchmark, another --output)"
+        "change, or start a new run with another --training.name (in tune and benchmark, --output)"
     )

@@ -104,11 +104,7 @@ def _fetch_run_status(checkpoint_url: str, run: Path) -> None:
 
 
 def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
-    """Upload the last local changes to the store when mirroring ends.
-
-    The function waits for the upload even if the store is slow. Changes that are not uploaded could be lost,
-    because the local folder may be deleted when the job ends.
-    """
+    """Upload the last changes, also to a slow store, since the local folder may go when the job ends."""
     local_note = f"the run is in {folder.absolute()}"
     pushed = in_thread(lambda: mirror.push(last=True))
     if not wait([pushed], ANSWER_SECONDS).done:
@@ -216,12 +212,7 @@ class _Mirror:
                 store.delete(partial)
 
     def _continues_store(self) -> bool:
-        """Return whether the local folder can be kept, meaning that it agrees with the stored run.
-
-        Each copy of a run has a ``provenance.json``, with one record for every time the run was started or
-        resumed. The result is True if the local file begins with all the records of the stored file. It is
-        also True if the local folder has no such file yet.
-        """
+        """Return whether the local folder is new, or its provenance begins with that of the stored run."""
         if not (self._folder / PROVENANCE).exists():
             return True
         stored = parse_sessions(self._store.read(PROVENANCE) or b"")
@@ -290,11 +281,7 @@ class _Mirror:
 
 
 def _complete_files(names: list[str]) -> list[str]:
-    """Filter the file paths in ``names``, dropping temporary files and those of incomplete checkpoints.
-
-    Temporary files are lock files and partially written files. A checkpoint is incomplete if its manifest
-    file is missing from ``names``.
-    """
+    """Return the ``names`` without temporary files, and without checkpoints that lack their manifest."""
     complete = {_checkpoint_of(name) for name in names if name.endswith(f"/{MANIFEST}")} | {""}
     return [name for name in names if _is_run_file(name) and _checkpoint_of(name) in complete]
 
@@ -385,11 +372,7 @@ def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> I
 
 
 def _with_timeout(seconds: float, work: Callable[[], Result]) -> Result:
-    """Call ``work`` in a background thread, and return its result.
-
-    Raise `TimeoutError` if the call takes longer than ``seconds``. The call cannot be interrupted, so it
-    keeps running in that case.
-    """
+    """Return the result of ``work``, or raise `TimeoutError` and leave it running in its thread."""
     return _result(in_thread(work), seconds)
 
 

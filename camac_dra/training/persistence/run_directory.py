@@ -136,14 +136,14 @@ REPORT = "report.html"
 class RunDirectory:
     """A run's folder, which stays locked against other processes until `close` is called."""
 
-    def __init__(self, path: Path, keep_checkpoints: int = 1, created: Sequence[Path] = ()) -> None:
+    def __init__(self, path: Path, created: Sequence[Path] = ()) -> None:
         """Lock the run's folder.
 
         ``created`` lists the parent folders that were newly created for this run, innermost first.
         """
         self.path = path
         self._created = created
-        self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
+        self.checkpoints = CheckpointStore(path / FOLDER, keep=1)
         self._lock: IO[str] | None = lock_directory(path)
         open_runs.add(path.resolve())
 
@@ -169,7 +169,7 @@ class RunDirectory:
         except BaseException:
             remove_empty(created)
             raise
-        return cls(path, training.keep_checkpoints, created)
+        return cls(path, created)
 
     @classmethod
     def open(cls, path: Path) -> RunDirectory:
