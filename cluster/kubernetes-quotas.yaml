@@ -10,8 +10,6 @@ rules:
   # RBAC can tie patch and delete to a name, but not create.
   - {apiGroups: [""], resources: [resourcequotas], verbs: [create]}
   - {apiGroups: [""], resources: [resourcequotas], resourceNames: [camac-dra, camac-dra-devices], verbs: [patch, delete]}
-  # For removing a LimitRange left by an earlier release. Optional on a new installation.
-  - {apiGroups: [""], resources: [limitranges], resourceNames: [camac-dra], verbs: [delete]}
   # For waking controllers after a quota was raised. Optional: without it, their pods may start minutes late.
   - {apiGroups: [""], resources: [replicationcontrollers/status], verbs: [patch]}
   - {apiGroups: [apps], resources: [replicasets/status, statefulsets/status, daemonsets/status], verbs: [patch]}

@@ -151,10 +151,6 @@ YAML = [
         "model: {type: dqn}\ntraining: {replay_buffer_size: 1e12}\n",
         "training.replay_buffer_size 10+: .*memory",
     ),
-    (
-        "coordination: {protocol: gossip, rounds: 0}\n",
-        "coordination.rounds: .* at least 1, got 0. This setting is now ignored",
-    ),
     # Settings that contradict each other, or the problem
     ("environment: {num_resources: 1}\n", "num_resources: must be at least the number of resource_limits"),
     ("environment: {topology: hexagon}\n", "environment.topology: must be one of fully_connected, ring"),

@@ -7,7 +7,7 @@ result, add it to `WITHOUT_EFFECT` instead.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from math import nextafter
 from typing import Any
@@ -68,27 +68,20 @@ REPLACED: dict[str, tuple[Any, str]] = {
     "coordination.message_delay": (0, "`deploy --chaos delay=0.01` delays protocol messages"),
 }
 
-# By path: the default, and which other values are valid. These are accepted too, and the log says once that
-# they have no effect.
-WITHOUT_EFFECT: dict[str, tuple[Any, str]] = {
-    "environment.objective_scales.fairness": (1.0, "a number of at least 0"),  # objectives have one scale
-    "environment.dynamics.synthetic.shock_size": (2.0, "a number of at least 0"),  # there are no shocks
-    "environment.dynamics.synthetic.shock_duration": (10, "a whole number of at least 1"),
-    "training.sampler": ("array", "'array' or 'stock'"),
-    "training.overlap": (None, "true or false"),
-    "training.yield_to_learner": (None, "true or false"),
-    "training.learner_threads": (None, "a whole number of at least 1"),
-    "coordination.rounds": (None, "a whole number of at least 1"),  # agreement is now exact
-}
-_VALID: dict[str, Callable[[Any], bool]] = {
-    "true or false": lambda value: isinstance(value, bool),
-    "'array' or 'stock'": lambda value: value in ("array", "stock"),
-    "a number of at least 0": lambda value: _is_number(value) and value >= 0,
-    "a whole number of at least 0": lambda value: _is_number(value) and value >= 0 and value % 1 == 0,
-    "a whole number of at least 1": lambda value: _is_number(value) and value >= 1 and value % 1 == 0,
+# By path: the default. Other values are accepted too, and the log says once that they have no effect.
+WITHOUT_EFFECT: dict[str, Any] = {
+    "environment.objective_scales.fairness": 1.0,  # objectives have one scale
+    "environment.dynamics.synthetic.shock_size": 2.0,  # there are no shocks
+    "environment.dynamics.synthetic.shock_duration": 10,
+    "training.sampler": "array",
+    "training.overlap": None,
+    "training.yield_to_learner": None,
+    "training.learner_threads": None,
+    "coordination.rounds": None,  # agreement is now exact
 }
 
-RETIRED = {**WITHOUT_EFFECT, **REPLACED}  # a section's settings must precede the section
+# A section's settings must precede the section.
+RETIRED = {path: (default, "") for path, default in WITHOUT_EFFECT.items()} | REPLACED
 
 # By path: the old and new names of renamed choices.
 RENAMED_CHOICES: dict[str, dict[str, str]] = {
@@ -135,13 +128,8 @@ def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
             f"Remove this setting, or set it to {_format_value(default)}"
         )
         retired.refused[path] = rule
-    elif _VALID[detail](value):
-        retired.ignored[path] = f"{_format_value(value)} has no effect any more"
     else:
-        rule = (
-            f"must be {detail}, got {_format_value(value)}. This setting is now ignored, so you can remove it"
-        )
-        retired.refused[path] = rule
+        retired.ignored[path] = f"{_format_value(value)} has no effect any more"
 
 
 # Migrations that need code
@@ -215,12 +203,7 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
 
 
 def _drop_unused_weights(settings: dict[str, Any]) -> None:
-    """Drop ``weight_values`` and ``weight_probabilities`` from a configuration in which they have no effect.
-
-    These two settings define the distribution from which agent weights are sampled. They have no effect if
-    ``environment.weights`` fixes the weights. Nor do they if the scenario replays recorded data and
-    ``weight_values`` is just ``[1.0]``.
-    """
+    """Drop the distribution of the agents' weights if they are fixed, or all 1 in recorded data."""
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
     uniform = dynamics.get("kind") in ("replay", "sessions") and environment.get("weight_values") == [1.0]
@@ -237,11 +220,7 @@ def _drop_unused_credit(settings: dict[str, Any]) -> None:
 
 
 def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
-    """Preserve the old DQN architecture for configurations in which ``factored_credit`` is true.
-
-    In that architecture, one network reads the features of all resources at once. It is selected by setting
-    ``model.by_resource`` to false, unless the configuration already has a value for that setting.
-    """
+    """Keep the old DQN architecture with ``factored_credit``: one network that reads all resources."""
     model = settings.get("model")
     training = settings.get("training")
     if isinstance(model, dict) and isinstance(training, dict) and training.get("factored_credit") is True:
@@ -249,11 +228,7 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
 
 
 def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
-    """Keep the agents of an old ``market`` model bidding according to their queue lengths.
-
-    To do so, ``model.bidding`` is set to ``queue`` unless the configuration already sets it. A configuration
-    counts as old if it explicitly sets ``action_type: bids``, ``observation_type: partial`` and ``patience``.
-    """
+    """Keep an old ``market`` model, which spells out its actions and observations, bidding by its queues."""
     environment, _ = _section_of(settings, "environment.patience")
     model, _ = _section_of(settings, "model.bidding")
     spelled_out = (environment.get("action_type"), environment.get("observation_type")) == ("bids", "partial")

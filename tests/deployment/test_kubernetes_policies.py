@@ -7,8 +7,6 @@ from collections.abc import Iterator
 import numpy as np
 import pytest
 
-from camac_dra.deployment.plants import clean
-from camac_dra.deployment.plants.kubernetes import limits
 from camac_dra.utils.errors import PlantError
 from tests.deployment.kubernetes_plants import Start, cpu_quota, decide_until
 from tests.deployment.kubernetes_teams import ACCOUNT, EVICTION_RIGHTS, QUOTA_RIGHTS, Team, pod_spec
@@ -130,44 +128,6 @@ def test_plant_only_warns_if_a_workload_added_after_startup_omits_a_resource_req
         plant, lambda: "(such as jobs/cpu-only) have a container that does not request" in caplog.text
     )
     start(cpu=4.0, memory=4.0).check_writable()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_default_pod_requests_left_by_an_earlier_package_version_are_removed(
-    with_policy, start: Start, then
-) -> None:
-    search = with_policy
-    search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "1", f"requests.{GPU}": "1"}})
-    search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
-    eventually(lambda: search.admits(pod_spec({})))
-    if then == "clean":
-        assert search.name in clean("kubernetes:local")
-        assert search.limits() == []
-    else:
-        decide_until(start(cpu=4.0, gpu=1.0), lambda: list(search.quota() or ()) == ["requests.cpu"])
-        assert list(eventually(lambda: search.quota("camac-dra-devices"))) == [f"requests.{GPU}"]
-        assert search.get("resourcequotas/camac-dra")["spec"]["scopeSelector"]
-        assert search.items("limitranges") == []
-    eventually(lambda: not search.admits(pod_spec({})))
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("left_behind", [False, True], ids=["stopped", "crashed"])
-def test_startup_check_rejects_workloads_that_rely_on_obsolete_default_requests(
-    teams, start, left_behind
-) -> None:
-    search = teams[0]
-    search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
-    search.create("resourcequotas", "camac-dra", {"hard": {"requests.memory": "1Gi"}})
-    eventually(lambda: search.quota() and search.admits(pod_spec(1)))
-    search.run("replicasets", "web", 1, replicas=1)
-    (pod,) = eventually(lambda: search.items("pods"))
-    assert pod["spec"]["containers"][0]["resources"]["requests"] == {"cpu": "1", "memory": "0"}
-    if not left_behind:
-        limits.clean("local", [search.name])
-    with pytest.raises(PlantError, match=r"must request cpu and memory.*\(such as replicasets/web\)"):
-        start(cpu=4.0, memory=4.0).check_writable()
 
 
 @pytest.mark.slow
@@ -310,8 +270,7 @@ def test_rbac_manifests_grant_cluster_wide_reads_but_only_namespaced_writes(
     assert own_rights(lab.name) == own_rights("camac-dra") == reading
     kubernetes.kubectl("apply", "-n", lab.name, "-f", QUOTA_RIGHTS)
     writing = eventually(lambda: own_rights(lab.name) - reading)
-    assert {one for _, one in writing if not one.endswith("/status")} == {"resourcequotas", "limitranges"}
-    assert ("create", "limitranges") not in writing
+    assert {one for _, one in writing if not one.endswith("/status")} == {"resourcequotas"}
     kubernetes.kubectl("apply", "-n", lab.name, "-f", EVICTION_RIGHTS)
     assert eventually(lambda: own_rights(lab.name) - reading - writing) == {("create", "pods/eviction")}
     assert own_rights("kube-system") == reading

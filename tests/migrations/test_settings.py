@@ -54,15 +54,11 @@ def test_non_default_value_of_a_retired_setting_is_rejected_with_advice(path: st
 def test_rejected_retired_settings_are_reported_together_with_other_errors(tmp_path: Path) -> None:
     file = tmp_path / "old.yaml"
     file.write_text("training:\n  value_clip: 0.2\n  learner_threads: many\n  seed: -1\n")
-    with pytest.raises(ConfigurationError, match=r"\(3 problems\)") as caught:
+    with pytest.raises(ConfigurationError, match=r"\(2 problems\)") as caught:
         build_config(file)
     text = str(caught.value)
     assert "training.value_clip: is gone, so the value 0.2 is no longer supported; use training.norm" in text
     assert "Remove this setting, or set it to null" in text
-    assert (
-        "must be a whole number of at least 1, got 'many'. This setting is now ignored, so you can remove it "
-        "(line 3)"
-    ) in text
     assert "training.seed: must be a whole number from 0 to 4294967295, got -1 (line 4)" in text
 
 

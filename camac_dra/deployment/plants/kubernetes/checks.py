@@ -97,8 +97,7 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
     changing = [
         namespace
         for namespace in namespaces
-        if namespace.has_old_limit_range
-        or any(f"requests.{name}" not in namespace.quota.hard("spec") for name in resources.compute)
+        if any(f"requests.{name}" not in namespace.quota.hard("spec") for name in resources.compute)
     ]
     if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(

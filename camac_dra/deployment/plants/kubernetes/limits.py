@@ -25,7 +25,6 @@ from camac_dra.deployment.plants.kubernetes.api import (
     path_of,
 )
 from camac_dra.deployment.plants.kubernetes.quotas import (
-    NAME,
     RECOUNT,
     RENEWED,
     RUN,
@@ -80,8 +79,6 @@ class QuotaWriter:
                 f"existing quotas allow only {namespace.quota_slots:g} more. "
                 "Raise the 'resourcequotas' limit in that namespace's quotas"
             )
-        if namespace.has_old_limit_range:
-            _remove_limit_range(self._api, namespace.name, "?dryRun=All")
 
     def set_quota(self, namespace: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
         """Create or update a namespace's quota with ``amounts`` (R,), and mark it as this run's."""
@@ -91,9 +88,6 @@ class QuotaWriter:
         for name in namespace.quota.objects.keys() - limits.keys():  # left by a run with other resources
             _remove_quota(self._api, namespace.quota.objects[name])
             namespace.quota = namespace.quota.with_object(name, None)
-        if namespace.has_old_limit_range:
-            _remove_limit_range(self._api, namespace.name)
-            namespace.has_old_limit_range = False
 
     def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
         """Create or update one ResourceQuota and return it, or None if it or its namespace is gone."""
@@ -164,10 +158,6 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
 
     with contextlib.closing(Api(target)) as api, api.parsing_responses():
         quotas = read_managed_quotas(api)
-        ranges = {
-            item["metadata"]["namespace"] for item in api.objects("limitranges", f"metadata.name={NAME}")
-        }
-        limited = ranges | quotas.keys()
         # Deleting a namespace removes its quotas anyway, along with the RoleBindings that permit writes.
         active = {item["metadata"]["name"] for item in api.objects("namespaces", "status.phase=Active")}
         selected = active if names is None else active & {*names}
@@ -178,10 +168,8 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
         def remove(name: str) -> None:
             for quota in quotas[name].objects.values():
                 _remove_quota(api, quota)
-            if name in ranges:  # must be last, or the remaining quota would refuse pods without requests
-                _remove_limit_range(api, name)
 
-        cleaned = sorted(filter(is_owned, limited))
+        cleaned = sorted(filter(is_owned, quotas))
         in_parallel(partial(attempt, remove), cleaned)
         blocked = [
             (kind, item)
@@ -205,11 +193,6 @@ def _remove_quota(api: Api, quota: Object) -> None:
         api.request("PATCH", path, {"metadata": metadata, "spec": spec}, (404,))
     else:
         api.request("DELETE", path, None, (404,))
-
-
-def _remove_limit_range(api: Api, namespace: str, query: str = "") -> None:
-    """Delete the LimitRange that earlier releases of this package created to set default requests of 0."""
-    api.request("DELETE", path_of("limitranges", namespace, NAME) + query, None, (404,))
 
 
 def _is_marked(controller: Object) -> bool:

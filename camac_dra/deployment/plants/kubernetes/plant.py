@@ -215,7 +215,7 @@ class KubernetesPlant(MeasuredPlant):
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
         """Predict the demand for pods without a controller, which leave no trace when they are refused.
 
-        A namespace expects one more for `BARE_POD_WINDOW` after its last, and then takes turns with others.
+        A namespace expects one more for `BARE_POD_WINDOW` after its last. After that, one per step does.
         """
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
@@ -268,7 +268,7 @@ class KubernetesPlant(MeasuredPlant):
             )
 
     def _raise_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Raise the quotas towards ``targets`` (N, R), within the capacity that no other one could take."""
+        """Raise the quotas towards ``targets`` (N, R), within the capacity that no other quota may claim."""
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         with self._monitor.raise_lock:
@@ -351,7 +351,7 @@ class KubernetesPlant(MeasuredPlant):
             in_parallel(unless_closed, items)
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
-        """Wait for the latest quotas to take effect, for up to half of the rest of the step."""
+        """Wait for the latest quotas to take effect, for half the rest of the step, within `QUOTA_WAIT`."""
         deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *QUOTA_WAIT)
         pause = 0.02
         while True:

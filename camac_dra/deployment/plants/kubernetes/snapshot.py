@@ -63,7 +63,6 @@ class Namespace:
     waiting: list[WaitingPods] = field(default_factory=list)  # oldest first
     bare: tuple[float, np.ndarray] | None = None  # the newest bare pod: when it was created, its size (R,)
     quota: Quota = field(default_factory=Quota)  # the managed quota
-    has_old_limit_range: bool = False  # left by an earlier release; it weakens policies on requests
     defaults: dict[str, str] = field(default_factory=dict)  # default requests from external LimitRanges
     binding_quotas: dict[str, str] = field(default_factory=dict)  # the tightest quota's name, by resource
     blind_spots: dict[BlindSpot, str] = field(default_factory=dict)  # with an example: KIND/NAME
@@ -202,10 +201,7 @@ class Snapshot:
 
     def _read_limit_ranges(self) -> None:
         for namespace, limit_range in self._agent_objects("limitranges"):
-            if limit_range["metadata"]["name"] == NAME:
-                namespace.has_old_limit_range = True
-            else:
-                namespace.defaults |= _default_requests(limit_range)
+            namespace.defaults |= _default_requests(limit_range)
 
     def _read_controllers(self, kind: str) -> None:
         for namespace, controller in self._agent_objects(kind):
@@ -245,11 +241,7 @@ class Snapshot:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _newly_required_requests(self, namespace: Namespace) -> list[str]:
-        """Return the resources that containers must request only because of the quota set by `deploy`.
-
-        A quota on cpu or memory forces every container to request that resource. A resource is left out of
-        the result if another quota in the namespace already makes the request mandatory.
-        """
+        """Return the resources that containers must request only because of the quota set by `deploy`."""
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 
 
