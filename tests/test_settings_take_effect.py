@@ -36,6 +36,13 @@ def test_options_imply_their_topology(options, topology, caplog):
     assert not caplog.messages
 
 
+def test_a_single_option_implies_its_topology_even_at_its_default():
+    config = build_config("default", {"environment.topology_options": {"branching": 2}})
+    assert config.environment.topology == "tree"
+    assert build_config(as_dict(config, changed_only=True)) == config
+    assert config.with_value("training.seed", 3).environment.topology == "tree"
+
+
 def test_edges_are_the_whole_graph_in_both_kinds_of_problem():
     section = {"topology_options": {"edges": EDGES}}
     assert Environment({**section, "num_agents": 3}).topology.get_neighbors("agent_0") == ["agent_1"]

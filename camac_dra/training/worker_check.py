@@ -37,6 +37,7 @@ MAX_BYTES = 2**24  # of an episode's record, which large observations reach in f
 ROUNDING = 1e-5  # relative to the largest size that an entry has had so far
 MIN_SIZE = 1e-10  # so that what is left of a difference of equal numbers counts as 0
 MAX_GROWTH = 100.0  # of a rounding error from one array to the next, as in a chaotic system
+MAX_DRIFT_STEPS = 30  # in which such an error may grow in one direction; chaos soon changes its sign
 HASH_SEEDS = range(1, 8)  # enough to show another order of a set, even of two elements
 SLOWDOWN = 10.0  # of a node against the main process, after which it has missed its deadline
 _UNREPEATABLE = "the simulator does not repeat an episode on this machine, given the same seed and actions"
@@ -155,14 +156,18 @@ def _difference(expected: Episode, episode: Episode | str) -> str | None:
         return f"the episode fails only there, with: {episode}"
     tolerance = ROUNDING
     sizes: dict[tuple[str, tuple[int, ...]], np.ndarray] = {}
+    drifts: dict[tuple[str, tuple[int, ...]], tuple[Any, Any]] = {}  # the last gap, and its steps of growth
     for (name, ours), theirs in zip(expected.items(), episode.values(), strict=False):
         if ours.shape != theirs.shape:
             return f"the shape of the {name} is {theirs.shape} there, but {ours.shape} in the main process"
         series = name.partition(" in step")[0], ours.shape
         sizes[series] = np.fmax(sizes.get(series, MIN_SIZE), np.abs(ours.astype(float)))
-        errors = np.abs(theirs.astype(float) - ours) / sizes[series]
-        if (errors > tolerance).any():
-            index = np.argwhere(errors > tolerance)[0].tolist()
+        gap = theirs.astype(float) - ours
+        last_gap, steps = drifts.get(series, (0.0, 0))
+        drifts[series] = gap, (steps := np.where(gap * last_gap > last_gap**2, steps + 1, 0))
+        errors = np.abs(gap) / sizes[series]
+        if (differs := errors > np.where(steps > MAX_DRIFT_STEPS, ROUNDING, tolerance)).any():
+            index = np.argwhere(differs)[0].tolist()
             there, here = theirs[*index], ours[*index]
             return f"entry {index} of the {name} is {there:.7g} there, but {here:.7g} in the main process"
         tolerance = max(tolerance, MAX_GROWTH * errors.max(initial=0.0))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from contextlib import nullcontext
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.history import depends_on_history
 from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
+from camac_dra.training.studies import benchmark
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -117,6 +119,16 @@ def test_a_deciding_total_that_nothing_reports_is_refused(tmp_path, capsys):
     assert "has 'fines' in its infos. The infos have these keys: 'sales'" in " ".join(
         capsys.readouterr().err.split()
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("key", ["sales", "fines"])
+def test_a_benchmark_refuses_a_deciding_total_that_training_never_counts(tmp_path, monkeypatch, key):
+    monkeypatch.setattr(benchmark.tune, "report", lambda metrics: None)
+    config = build_config(settings(**{key: "total"}), {"training.output_dir": str(tmp_path)})
+    refusal = pytest.raises(ConfigurationError, match="'fines' was missing or 0")
+    with refusal if key == "fines" else nullcontext():
+        assert benchmark._train(config)["status"] == "complete"
 
 
 @pytest.mark.slow

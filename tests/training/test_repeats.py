@@ -18,6 +18,7 @@ from camac_dra.training.evaluation.third_party.random_play import RandomPolicy
 from camac_dra.training.evaluation.third_party.repeats import audit_test, check_repeats
 from camac_dra.training.evaluation.third_party.third_party_result import EpisodeReturns, ForeignComparison
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 STEPS = 12
@@ -179,6 +180,12 @@ def test_a_game_with_one_opening_position_is_not_reported(warnings):
 def test_copies_that_agree_by_chance_are_not_reported(warnings):
     check_repeats(build_config(settings(2)))
     assert warnings == []
+
+
+def test_validation_options_that_select_no_data_are_accepted(caplog):
+    warn_once.cache_clear()
+    check_repeats(build_config(settings(3, {"source": "same"})))
+    assert "training episodes too" in caplog.text
 
 
 def test_validation_options_that_select_training_days_are_refused():

@@ -174,6 +174,14 @@ def test_rounding_of_a_value_that_passes_zero_is_no_difference() -> None:
     assert worker_check._difference(ours, theirs) is None
 
 
+def test_steady_drift_from_a_large_value_counts():
+    ours, theirs = (
+        {f"observations in step {step}": np.float32([1 - 1e-6 * rate**step]) for step in range(70)}
+        for rate in (1.05, 1.2)
+    )
+    assert "entry [0] of the observations in step 3" in worker_check._difference(ours, theirs)
+
+
 def test_growing_rounding_error_is_no_difference(tmp_path, monkeypatch, caplog, worker) -> None:
     monkeypatch.setenv(VARIABLE, "1")
     check_workers(depot(tmp_path, "Chaotic"), [worker])

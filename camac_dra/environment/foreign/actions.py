@@ -136,11 +136,7 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
 
 
 def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
-    """Rescale actions (B, D) from [-1, 1] to the bounds of a space.
-
-    ``high - low`` could overflow for very large bounds. The bounds are therefore halved first, and the result
-    is doubled.
-    """
+    """Rescale actions (B, D) from [-1, 1] to a space's bounds, which are halved against overflow."""
     precision = np.result_type(space.dtype, np.float32)
     low = space.low.ravel().astype(precision) / 2.0
     high = space.high.ravel().astype(precision) / 2.0

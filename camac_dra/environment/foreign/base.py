@@ -25,7 +25,7 @@ NO_SEED = -1  # in place of an episode's seed before the first reset
 NUMBERED = "(numbered)"
 EPISODES_LOST = (
     "replaying the saved seeds and actions gave different observations, so the episodes cannot "
-    "be restored. Make the environment derive all its randomness from the seed passed to reset()"
+    "be restored. Unless its code or data have changed, derive its randomness from the seed passed to reset()"
 )
 
 

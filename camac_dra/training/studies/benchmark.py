@@ -372,6 +372,7 @@ def _train(config: Config) -> dict[str, Any]:
     with open_trial(config) as experiment:
         experiment.loop.on_evaluation = lambda evaluation: tune.report(dict(evaluation))
         status = experiment.train()
+        experiment.loop.task.check_trained_score(str(experiment.run.path))
         history = experiment.loop.history
         counters = experiment.algorithm.counters
         policy = load_policy(experiment.best_checkpoint(), trust=config)

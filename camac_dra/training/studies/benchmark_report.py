@@ -385,11 +385,7 @@ def _aggregate_scores(
 
 
 def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return each algorithm's performance profile, which shows how its scores are distributed over runs.
-
-    For each of a range of thresholds, the profile gives the fraction of runs that score above the threshold.
-    The highest threshold is 1, which is the score of the optimum.
-    """
+    """Return each algorithm's share of runs above each threshold, up to the optimum's score of 1."""
     lowest = min((float(scores.min()) for scores in shared_scores.values()), default=0.0)
     thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
     return [

@@ -265,6 +265,7 @@ def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
         # Tune ends a trial at the report that reaches the total, so that one waits until the run is complete.
         experiment.loop.on_evaluation = lambda row: report(row) if row[TIME] < total else None
         if experiment.train() is Status.COMPLETE:
+            experiment.loop.task.check_trained_score(str(experiment.run.path))
             report(experiment.loop.history.evaluations[-1])
 
 

@@ -126,7 +126,7 @@ def ensure_ray() -> None:
     """Unless Ray runs in this process, join the cluster at ``RAY_ADDRESS``, or else call `start_ray`."""
     import ray
 
-    if not ray.is_initialized() and (address := os.environ.get("RAY_ADDRESS")):
+    if not ray.is_initialized() and (address := os.environ.get("RAY_ADDRESS", "")) not in ("", "local"):
         join_ray(address)
     start_ray(num_cpus=available_cores())
 

@@ -69,7 +69,7 @@ class TopologyOptions(Section):
 
     @property
     def implied_topology(self) -> str | None:
-        """The topology that the changed options describe, or None."""
-        return next(
-            (kind for name, kind in _IMPLIED.items() if getattr(self, name) != self.default_at(name)), None
-        )
+        """The topology that the changed options describe, or else the only given option, or None."""
+        changed = [name for name in _IMPLIED if getattr(self, name) != self.default_at(name)]
+        given = [name for name in _IMPLIED if name in self.model_fields_set and getattr(self, name)]
+        return _IMPLIED[(changed or given)[0]] if changed or len(given) == 1 else None

@@ -450,11 +450,7 @@ def _headline(comparison: Comparison, row: Row) -> list[str]:
 
 
 def _key_metrics(row: Row) -> Iterator[tuple[str, str]]:
-    """Yield the report's key metrics as (value, caption) pairs.
-
-    If the scenario defines no metrics of its own, the key metrics are the shares of the demand that were
-    served, lost and left waiting.
-    """
+    """Yield the report's (value, caption) pairs: the scenario's own metrics, or shares of the demand."""
     measures = row.measures
     if row.figures:
         yield from ((f"{measures[name]:.4g}", name.replace("_", " ")) for name in row.figures[:3])

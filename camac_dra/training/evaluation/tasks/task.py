@@ -143,6 +143,9 @@ class Task(ABC):
     def check_episodes(self) -> None:  # noqa: B027 (optional)
         """Raise `ConfigurationError` if validation cannot rank a new run's checkpoints."""
 
+    def check_trained_score(self, run: str) -> None:  # noqa: B027 (optional)
+        """Raise `ConfigurationError` if the score never changed from 0 in ``run``, so it ranks no trials."""
+
     def check_payoff(self, episodes: Sequence[Mapping[str, float]]) -> None:  # noqa: B027 (optional)
         """Raise ``ConfigurationError`` if the first training ``episodes`` all stop before their payoff."""
 

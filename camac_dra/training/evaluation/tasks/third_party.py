@@ -88,6 +88,21 @@ class ThirdPartyTask(Task):
         check_metrics(self.config.environment.for_validation())
         check_repeats(self.config, allows_one_start=self.allows_one_start)
 
+    def check_trained_score(self, run: str) -> None:
+        """Refuse a deciding total that training has never counted."""
+        key = self.config.environment.score_metric
+        if self.config.environment.metrics.get(key or "") == "total" and not self._has_counted(run):
+            raise ConfigurationError(
+                f"environment.score_metric: cannot rank the runs, since {key!r} was missing or 0 in the "
+                "infos of every training episode"
+            )
+
+    def _has_counted(self, run: str) -> bool:
+        from camac_dra.training.evaluation.third_party.repeats import stored_metrics
+
+        curves = stored_metrics(run).get("curves", {})
+        return any(curves.get(f"{INFO}{self.config.environment.score_metric}", ()))
+
     def check_payoff(self, episodes: Sequence[Mapping[str, float]]) -> None:
         """Look for a payoff beyond ``max_episode_length``, if all ``episodes`` were cut off."""
         from camac_dra.training.evaluation.third_party.own_end import check_payoff
@@ -207,7 +222,7 @@ class ThirdPartyTask(Task):
     ) -> ForeignComparison:
         """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
         from camac_dra.training.evaluation.third_party.foreign import compare_foreign
-        from camac_dra.training.evaluation.third_party.repeats import episodes_per_instance, stored_metrics
+        from camac_dra.training.evaluation.third_party.repeats import episodes_per_instance
 
         training = self.config.training
         trained_with = training_config(policy) or self.config
@@ -221,9 +236,8 @@ class ThirdPartyTask(Task):
             self._pretrained(policy, run),
             episodes_per_instance(trained_with, run),
         )
-        key = self.config.environment.score_metric or ""
-        missing = comparison.unreported().get(key)
-        if missing and not any(stored_metrics(run).get("curves", {}).get(INFO + key, ())):  # or it is rare
+        missing = comparison.unreported().get(self.config.environment.score_metric or "")
+        if missing and not self._has_counted(run):  # or it is rare
             raise ConfigurationError(f"environment.score_metric: cannot rank the policies. {missing}")
         return comparison
 
