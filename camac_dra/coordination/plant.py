@@ -484,11 +484,7 @@ class MeasuredPlant(Plant):
         queues.history.add(queues.timestamp, price, published, arrivals)
 
     def _wait_and_measure(self) -> None:
-        """Wait for the end of the step, and take a measurement.
-
-        Call this method before `_advance`. If measuring fails, the simulation of the plant has then not yet
-        moved to the next step, so the step can be retried.
-        """
+        """Wait for the end of the step, and measure. Before `_advance`, a failure can be retried."""
         self._sleep(max(0.0, self._next - self._clock()))
         self._previous_measurement = self._measurement
         self._measurement = self._measure_and_validate()
@@ -496,14 +492,7 @@ class MeasuredPlant(Plant):
         self._publish_measurement()
 
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
-        """Estimate the amount of work (1, N, R) that the plant completed in the last measured step.
-
-        An agent may have done less work than its grant allowed. The estimate therefore starts from the grant
-        and subtracts the work that the plant still reports as waiting. It is then raised to at least the
-        measured usage, and finally capped at the work that was pending when the step began.
-
-        Returns None if the measurement does not include the usage.
-        """
+        """Estimate the work (1, N, R) done in the last step, at most what was pending; None without usage."""
         used = self._measurement.used
         if used is None:
             return None

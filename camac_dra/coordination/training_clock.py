@@ -90,14 +90,7 @@ class TrainingClock:
 
 
 def _training_timezone(queues: Queues, trace: ReplayDynamics | None) -> tzinfo | None:
-    """Return the time zone used in training.
-
-    There are two special cases:
-
-    - The training data has timestamps, but they specify no time zone. The result is None, which stands for
-      this machine's local time zone.
-    - The training data has no timestamps at all. The result is UTC.
-    """
+    """Return training's time zone: None, the local one, for naive timestamps, and UTC without timestamps."""
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC
     if trace is not None and trace.settings.timezone is None:

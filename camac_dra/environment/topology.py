@@ -372,9 +372,5 @@ class CurrentTopology:
 
 
 def _position_in_row(row: np.ndarray) -> np.ndarray:
-    """Number the entries of each row of a sparse matrix, starting from 0 in every row.
-
-    ``row`` holds the row index of each entry, in ascending order. For example, [0, 0, 0, 2, 2] gives
-    [0, 1, 2, 0, 1].
-    """
+    """Number the entries within each sorted ``row``: [0, 0, 0, 2, 2] gives [0, 1, 2, 0, 1]."""
     return np.arange(len(row)) - np.searchsorted(row, row)

@@ -172,11 +172,7 @@ def _takes_entity_rows(model: ModelConfig) -> bool:
 
 
 def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
-    """Return the unflattened shape of an observation, for networks that read it as an image or a grid.
-
-    Only third-party environments have such observations. Returns None if ``team.rows`` is set, because an
-    observation is then a table with one row of features per entity, not an image.
-    """
+    """Return the shape of an observation as an image or a grid, or None if it has a row for each entity."""
     return None if team.rows else tuple(team.observation_shape)
 
 

@@ -191,11 +191,7 @@ class RobustMoments:
 
 
 def _summarize(deviations: torch.Tensor) -> np.ndarray:
-    """Return four statistics per feature (4, F), overwriting ``deviations`` in the process.
-
-    The statistics are the largest absolute value, the number of non-zero values, the sum, and the sum of
-    squares.
-    """
+    """Return each feature's largest magnitude, non-zero count, sum and sum of squares (4, F), in place."""
     first = deviations.sum(0)
     squares = deviations.square_()
     farthest = squares.amax(0).sqrt()
@@ -225,11 +221,7 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return ``magnitudes`` plus `GAP`: the orders of magnitude at which outliers can begin.
-
-    A non-finite entry means that there are no ordinary values to compare an outlier with. The result for such
-    an entry is infinity, so that no value counts as an outlier.
-    """
+    """Return the orders of magnitude at which outliers begin; infinity where there is no ordinary value."""
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 

@@ -307,11 +307,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         )
 
     def _to_env_actions(self, actions: np.ndarray) -> np.ndarray:
-        """Convert the policy's actions (B, N, ...) to the range that the environment accepts.
-
-        Continuous actions are rescaled from [-1, 1] if RLlib's ``normalize_actions`` is set and their Box has
-        all its bounds. They are clipped if that or ``clip_actions`` is set.
-        """
+        """Rescale or clip actions (B, N, ...), as ``normalize_actions`` and ``clip_actions`` demand."""
         space = self.env.core.single_action_space
         if isinstance(space, MixedSpace) or (isinstance(space, spaces.Box) and not space.is_bounded()):
             return actions.clip(space.low, space.high)

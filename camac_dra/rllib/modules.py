@@ -127,11 +127,7 @@ def network_spec(
 
 
 def _to_portable_type(kind: Any) -> Any:
-    """Convert a ``model.type`` value to a form that can be sent to remote env runners and learners.
-
-    A class becomes its import path. Other processes cannot import a class that is defined in a script or
-    notebook, so such a class becomes a `ScriptPath`. Other values are returned unchanged.
-    """
+    """Return a ``model.type`` that other processes can load: a class becomes a path or `ScriptPath`."""
     if isinstance(kind, str) and kind.startswith(SCRIPT):
         kind = import_callable(kind, "model.type")
     if not isinstance(kind, type):

@@ -314,11 +314,7 @@ def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[s
 
 
 def _count_steps(grid: Grid, rows: Rows) -> int:
-    """Return the number of time steps that the demand trace will have.
-
-    The trace normally ends with the step in which the last row starts. If rows have durations, the trace is
-    extended until all of them have ended, provided that this makes it only slightly longer.
-    """
+    """Return the trace's number of steps. It includes the last rows' durations if they add only a few."""
     places = grid.places(rows.times)
     count = int(places.max()) + 1
     if grid.form in LASTING and rows.durations is not None:

@@ -241,11 +241,7 @@ class Trainer:
             self._close()
 
     def _episodes_per_round(self, num_episodes: int, length: int) -> int:
-        """Return the batch size to use for running ``num_episodes`` episodes in batches of equal size.
-
-        The configuration sets a maximum batch size. The episodes are spread evenly over as few batches as
-        that maximum allows. For example, 10 episodes with a maximum of 8 are run as two batches of 5.
-        """
+        """Return the size of the fewest equal batches: 10 episodes with a limit of 8 run as two of 5."""
         limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
         if self._change:  # a round is one iteration, with about as many steps as a vectorised one
             config = self.config.with_value("environment.max_episode_length", length)

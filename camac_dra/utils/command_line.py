@@ -184,11 +184,7 @@ def run_command(command: Callable[[], int]) -> int:
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Return the exit code for a command that was cut short by ``sys.exit(0)``.
-
-    If argparse called ``sys.exit``, as it does after ``--help``, the result is 0. A call from any other code
-    means that the command left its work unfinished. An error is then printed, and the result is 1.
-    """
+    """Return 0 after argparse's ``sys.exit(0)``. Any other caller left work unfinished, which is an error."""
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):
         return 0

@@ -243,11 +243,7 @@ def _cgroup_folders(controller: str) -> Iterator[Path]:
 
 
 def _is_limit(words: list[str], count: int) -> bool:
-    """Return whether the contents of a cgroup file, split into ``words``, specify a resource limit.
-
-    A limit consists of exactly ``count`` positive integers. A file that contains ``max`` or ``-1`` sets no
-    limit, so the result is False.
-    """
+    """Return whether a cgroup file's ``words`` are ``count`` positive integers, unlike ``max`` or ``-1``."""
     return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
 
 

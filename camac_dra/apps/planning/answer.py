@@ -269,11 +269,7 @@ def _capacity_by_deadline(
 
 
 def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
-    """Return the capacity to recommend if demand grows by ``percent`` percent.
-
-    ``enough`` is the capacity recommended for today's demand. The result is always large enough for every
-    job that fits into ``enough``, even if the growth is negative.
-    """
+    """Return the capacity for demand that grows by ``percent``. Every job that fits ``enough`` still fits."""
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
         sizes = simulator.jobs.size

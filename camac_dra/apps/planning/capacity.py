@@ -94,11 +94,7 @@ def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
 
 
 def _smallest_passing(grid: np.ndarray, passes: Callable[[float], bool], monotone: bool) -> float | None:
-    """Return the smallest capacity such that ``passes`` is true for it and for all larger capacities.
-
-    The search runs on ``grid`` first, and then on a finer grid between two neighbouring points. The result is
-    None if ``passes`` is false for the largest capacity in ``grid``.
-    """
+    """Return the capacity from which on all pass, refined between the points of ``grid``; or None."""
     index = _index_after_last_failure(grid, passes, monotone)
     if index == len(grid):
         return None

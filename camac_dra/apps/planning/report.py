@@ -135,11 +135,7 @@ class CapacityPlan:
         return [build_finding(self.case, result, self.question, n) for n, result in enumerate(self.answers)]
 
     def _next_steps(self) -> dict[str, list[str]]:
-        """Return the commands to suggest to the user, keyed by their purpose.
-
-        The commands simulate a shared pool of capacity. If all resources are measured in money, the plan is
-        a budget and there is no such pool, so the result is empty.
-        """
+        """Return the commands to suggest, by purpose. A budget has none, since it has no pool to simulate."""
         budget = all(is_money(self.case, resource) for resource in self.case.work)
         return {} if budget else {_NEXT_STEP: self.next_commands()}
 

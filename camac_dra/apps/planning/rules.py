@@ -38,11 +38,7 @@ def _static_rule(discipline: type[LeastSlack], work: Work) -> Rule:
 
 
 def _bidding_rule(work: Work) -> Rule:
-    """Return the rule that serves work in the order of learned bids.
-
-    If all work has the same value, bids depend only on slack (the time left until the deadline). In that case
-    learning is skipped, and the equivalent least-slack-first rule is returned.
-    """
+    """Return the rule of learned bids. If all work has the same value, that is least slack first."""
     return learn_bidding_rule(work) if np.ptp(work.worth) > 0.0 else _static_rule(LeastSlack, work)
 
 

@@ -32,11 +32,7 @@ def main() -> None:
 
 
 def _outlive_parent() -> None:
-    """Protect this watchdog process from being terminated together with its parent.
-
-    The process ignores termination signals. On Linux, it also changes its own name, so that
-    ``killall -9 python`` does not match it.
-    """
+    """Ignore termination signals, and take a process name that ``killall -9 python`` does not match."""
     for name in _IGNORED:
         if hasattr(signal, name):
             signal.signal(getattr(signal, name), signal.SIG_IGN)

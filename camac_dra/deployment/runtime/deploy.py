@@ -343,11 +343,7 @@ def _get_seed(config: Config, request: Request) -> int:
 
 
 def _is_trial(config: Config, request: Request) -> bool:
-    """Return whether this deployment is a "trial", a simulated run that evaluates online learning.
-
-    In a trial, the agents learn online for exactly one episode of held-out data. The environment must have a
-    price trace.
-    """
+    """Return whether this deployment evaluates online learning on one simulated episode of a price trace."""
     length = config.environment.held_out().max_episode_length
     simulated = request.plant is None and not request.options.shadow
     priced = config.environment.dynamics.has_price_trace

@@ -12,7 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from itertools import product
+from itertools import pairwise, product
 from pathlib import Path
 
 import numpy as np
@@ -334,22 +334,18 @@ def log_rows(path: Path, columns: Sequence[str], rows: Iterable[Sequence[object]
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(rows)
     with output_errors(path):
-        append_rows(path, columns, text.getvalue())
-
-
-def append_rows(path: Path, columns: Sequence[str], rows: str) -> None:
-    """Append CSV text to a rotating log, all or nothing. Each file begins with the ``columns``."""
-    if path.exists() and path.stat().st_size >= MAX_FILE_BYTES:
-        files = [path, *(path.with_suffix(f".{n + 1}.csv") for n in range(MAX_ROTATED_FILES))]
-        for newer, older in reversed(list(zip(files, files[1:], strict=False))):  # noqa: RUF007
-            if newer.exists():
-                newer.replace(older)
-    with path.open("ab", buffering=0) as file:
-        size = file.tell()
-        data = memoryview((rows if size else f"{','.join(columns)}\n{rows}").encode())
-        try:
-            while data:
-                data = data[file.write(data) :]
-        except OSError:
-            file.truncate(size)
-            raise
+        if path.exists() and path.stat().st_size >= MAX_FILE_BYTES:
+            files = [path, *(path.with_suffix(f".{n + 1}.csv") for n in range(MAX_ROTATED_FILES))]
+            for newer, older in reversed(list(pairwise(files))):
+                if newer.exists():
+                    newer.replace(older)
+        with path.open("ab", buffering=0) as file:
+            size = file.tell()
+            heading = "" if size else f"{','.join(columns)}\n"
+            data = memoryview((heading + text.getvalue()).encode())
+            try:
+                while data:
+                    data = data[file.write(data) :]
+            except OSError:
+                file.truncate(size)
+                raise

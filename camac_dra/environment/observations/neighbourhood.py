@@ -197,14 +197,7 @@ class NeighbourDemand:
         self._classify()
 
     def _list_pairs(self) -> None:
-        """Store a (receiver, sender) pair for each direction of every edge.
-
-        The pairs are used to compute the neighbours' demand with a matrix product. They are omitted in the
-        two cases that use another method:
-
-        - Delayed or lost messages are simulated by a `Mailbox`.
-        - The graph is large and complete, so the sums follow from totals over all agents.
-        """
+        """Store each edge's two (receiver, sender) pairs, unless a `Mailbox` or totals give the sums."""
         topology = self._topology
         self._pairs = None
         many = len(topology.agents) > _LISTED_AGENTS
@@ -264,11 +257,7 @@ class NeighbourDemand:
         return sums.reshape(num_envs, agents, -1)
 
     def _complete_graph_sums(self, pending: np.ndarray) -> np.ndarray:
-        """Return the sums of the neighbours' demand (B, N, 3, R) when all agents are neighbours.
-
-        The demand of all agents with the same weight is totalled first. Each agent's three sums (higher,
-        equal and lower weight) are then derived from those totals.
-        """
+        """Return the demand (B, N, 3, R) of all other agents with a higher, equal and lower weight."""
         by_class = self._one_hot @ pending  # (B, V, R) ascending in weight
         below = np.cumsum(by_class, axis=1)  # (B, V, R) up to and including the class
         table = np.stack([below[:, -1:] - below, by_class, below - by_class], axis=2)  # (B, V, 3, R)

@@ -292,11 +292,7 @@ class PartialObserver:
         return self._own.rows(state, self._demand.sums(state.pending, rng))
 
     def _neighbour_scale(self) -> np.ndarray:
-        """Return the factors (N, 3 R) that normalise the sums of each agent's neighbours' demand.
-
-        An agent's factor for a resource is 1 / (fair share * number of neighbours). It is repeated three
-        times, for the neighbours with a higher, an equal and a lower weight.
-        """
+        """Return the factors (N, 3 R) that turn the neighbours' demand into fair shares per neighbour."""
         neighbours = np.maximum(self._topology.degrees, 1)[:, None]
         return np.tile(1.0 / (self._fair_share * neighbours), (1, 3))
 

@@ -342,11 +342,7 @@ class Edge(Dynamics):
         return Plan(grants, bound)
 
     def _initial_positions(self, name: str, rng: np.random.Generator, count: int) -> np.ndarray:
-        """Return the starting positions (B, count, 2) of the sites or the users, in metres.
-
-        ``name`` says which of the two. Positions that were read from a file are used if there are any.
-        Otherwise the positions are sampled uniformly over the city.
-        """
+        """Return the positions (B, count, 2) of the sites or users in metres, from a file or at random."""
         if name in self._map:
             return np.tile(self._map[name], (self.num_envs, 1, 1))
         return rng.random((self.num_envs, count, 2)) * self._size

@@ -232,20 +232,12 @@ class PriceRank(PriceRule):
 
 
 def _slacks_at(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
-    """Convert the fractions in ``parts`` to slack values, which count the steps left until a deadline.
-
-    Each fraction is multiplied by ``num_slacks``, rounded, and capped at ``num_slacks - 1``. The results are
-    sorted, without duplicates. For example, ``_slacks_at(12, (0, 0.5, 1))`` is ``[0, 6, 11]``.
-    """
+    """Return the distinct slacks, in steps, at fractions of their range: 0, 0.5 and 1 of 12 give 0, 6, 11."""
     return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
 
 
 def _price_signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
-    """Return the prices (..., R) that a rule bases its decisions on.
-
-    If the resources must be used together (``leontief`` coupling), each price is replaced by the mean price
-    of all resources. Otherwise ``price`` is returned unchanged.
-    """
+    """Return the prices (..., R) that a rule reads: their mean, if the resources must be used together."""
     if problem.coupling != "leontief":
         return price
     return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)

@@ -433,23 +433,12 @@ def _are_correlated(one: Column, other: Column) -> bool:
 
 
 def _preference_key(column: Column) -> tuple[bool, bool, int]:
-    """Return a sort key that is largest for the column whose heading most plainly names demand.
-
-    Words such as "demand", "sold" and "GPUs" count most. Words such as "used" and "occupied" come next. Any
-    remaining tie goes to the heading with fewer words.
-    """
+    """Return a sort key that is largest for the column whose heading most plainly names demand."""
     return column.has_topic("core"), column.has_topic("taken"), -len(words(column.name))
 
 
 def _are_related(one: Column, other: Column) -> bool:
-    """Return whether the headings of two columns suggest that they measure the same thing.
-
-    This is true in either of two cases:
-
-    - The heading of ``one`` extends the heading of ``other``, as "net sales" extends "sales".
-    - One heading names an amount consumed, such as "kWh", and the other names an instantaneous level, such
-      as "kW".
-    """
+    """Return whether two headings may name one quantity, like "net sales" and "sales", or kWh and kW."""
     own = {*words(one.name)}
     others = {*words(other.name)}
     kinds = (one.has_topic("consumed") and other.has_topic("gauge")) or (

@@ -388,11 +388,7 @@ def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
 
 
 def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
-    """Return the time that elapses between each row's start and its end (J,).
-
-    A table may have a single date column, plus times of day for the start and the end. An end that precedes
-    its start is then taken to be on the next day, so 23:00 to 01:00 is two hours.
-    """
+    """Return each row's duration (J,). With one date for both ends, 23:00 to 01:00 is two hours."""
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
 
@@ -500,11 +496,7 @@ def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
 
 
 def _differs(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether two candidate time columns disagree by more than a roughly constant offset.
-
-    Columns that differ only in their time zone, for example, give false. A column of dates always differs
-    from a column of plain numbers.
-    """
+    """Return whether two time columns disagree by more than a constant offset, such as a time zone's."""
     if one.dates != other.dates:
         return True
     apart = np.abs(one.times - other.times)

@@ -155,11 +155,7 @@ def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
 
 
 def _id_column_kind(column: Column) -> Kind:
-    """Return the data type (`Kind`) for a column that is copied, rather than stacked, during unpivoting.
-
-    Such a column identifies the original row, as a customer number does. A column of integers is therefore
-    treated as a column of names, unless it holds dates or parts of dates.
-    """
+    """Return the kind of a column that identifies wide rows. Its integers are names or dates."""
     is_date = column.whole and (
         number_as_date(column) or any(map(column.has_topic, ("year", "month", "day")))
     )

@@ -150,12 +150,7 @@ class ReplayLearner(Learner[NetworksT]):
         return num_envs, steps
 
     def _updates_due(self, rows: int) -> int:
-        """Return the number of gradient updates to run after adding ``rows`` transitions to the buffers.
-
-        The aim is to train on each transition ``num_epochs`` times on average. This can call for a fractional
-        number of updates, such as 2.5. In that example, 2 is returned and 0.5 is carried over to the next
-        call. The result is at least 1, unless all buffers are empty.
-        """
+        """Return the updates that replay each of ``rows`` new transitions ``num_epochs`` times on average."""
         if not any(map(len, self.buffers.values())):
             return 0
         self._update_debt += rows * self.num_epochs / (self.config.training.batch_size * len(self.buffers))

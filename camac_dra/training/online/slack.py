@@ -253,11 +253,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         return torch.from_numpy(np.stack(rows))
 
     def _reset_diverged(self) -> None:
-        """Reset each candidate network whose weights are no longer finite.
-
-        Each agent trains a candidate network while it bids with a separate network. A diverged candidate is
-        overwritten with the weights of that bidding network.
-        """
+        """Reset each candidate network whose weights are no longer finite to the network that bids."""
         parameters = list(self._candidate.parameters())
         diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
         if diverged.any():

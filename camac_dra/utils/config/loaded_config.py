@@ -267,11 +267,7 @@ class LoadedConfig(_ObservedDict):
 
 
 def _is_stale(stored: Any, effective: Any) -> bool:
-    """Return whether a setting's ``stored`` value must be replaced by its ``effective`` (derived) value.
-
-    Normally this is the case if the two values differ. If either value is a `_LazySize` placeholder, the
-    result is always True. Comparing a placeholder would force the observation size to be computed.
-    """
+    """Return whether a stored value may differ from the derived one, without computing a `_LazySize`."""
     return (
         isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != plain(effective)
     )

@@ -141,21 +141,13 @@ def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool
 
 
 def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
-    """Return a score that is higher the more a row looks like a header.
-
-    Column names tend to be short and distinct, so each distinct short cell raises the score. A cell lowers
-    the score if it holds a date and its column usually holds dates, because that suggests a data row.
-    """
+    """Return how much a row looks like a header: short, distinct cells, and no dates in columns of dates."""
     dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
 
 
 def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
-    """Adjust a list of column names to a table with ``width`` columns.
-
-    A list that is too long is truncated. If the list is too short, one blank name is added. The blank name
-    goes at the end if ``last_is_empty`` is true, and at the start if it is false.
-    """
+    """Truncate column names to ``width``, or add a blank one for an empty last column or a leading index."""
     if len(names) < width:
         return [*names, ""] if last_is_empty else ["", *names]
     return names[:width]

@@ -154,12 +154,7 @@ def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
 
 
 def _guess_encoding(head: bytes) -> str:
-    """Guess the encoding of text that is not UTF-8.
-
-    Four or more consecutive non-ASCII bytes suggest a non-Latin alphabet. If the text contains such a
-    sequence, the encodings for non-Latin alphabets are tried, and the best match is returned. In all other
-    cases, including when none of them matches, the guess is Windows-1252.
-    """
+    """Guess a non-Latin encoding if four non-ASCII bytes follow each other, and otherwise Windows-1252."""
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
     guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
     return guess.encoding if guess else "cp1252"

@@ -200,11 +200,7 @@ class RollingPlan(_Planner):
 
 
 def _summing_matrix(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
-    """Return a sparse matrix ``M`` for which ``M @ x`` adds up the entries of ``x`` in groups.
-
-    Entry ``x[v]`` is multiplied by ``part[v]`` and added to entry ``row[v]`` of the result. For example,
-    ``row = [0, 0, 1]`` and ``part = [1, 2, 1]`` give ``M @ x = [x[0] + 2 * x[1], x[2]]``.
-    """
+    """Return the sparse ``M`` for which ``M @ x`` adds each ``part[v] * x[v]`` to the entry ``row[v]``."""
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 
 

@@ -278,11 +278,7 @@ def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int)
 
 
 def _downsample(line: Line, max_points: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Return four arrays for a line: x, y, and the lower and upper bounds of its confidence band.
-
-    Points with a non-finite value are dropped. If more than ``max_points`` points remain, neighbouring points
-    are averaged to give ``max_points`` points.
-    """
+    """Return a line's finite x, y and the bounds of its band, averaged down to ``max_points``."""
     y = np.asarray(line.y, np.float64)
     x = np.arange(len(y)) if line.x is None else np.asarray(line.x, np.float64)
     columns = np.array([x, y, *(line.band or (y, y))])  # (4, points)
