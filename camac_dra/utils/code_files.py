@@ -64,6 +64,9 @@ def _parse(content: bytes, package: tuple[str, ...]) -> tuple[bytes, frozenset[s
     """Return a module's code without comments, its strings, and the dotted names that it may import."""
     with suppress(SyntaxError, ValueError, RecursionError):  # a compiled or generated module
         tree = ast.parse(content)
+        for node in ast.walk(tree):
+            if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):  # a docstring
+                node.value = ast.Constant("")
         texts = frozenset(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
         imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts)))
         return ast.unparse(tree).encode(), texts, imported

@@ -47,7 +47,7 @@ def option_digests(config: Config) -> dict[str, str]:
         is_large = len(found) > 1 and sum(status.st_size for status in found.values()) > MAX_COMPARED_BYTES
         for path, status in found.items():
             with suppress(OSError):  # unreadable, or a temporary file
-                if stat.S_ISDIR(status.st_mode):
+                if stat.S_ISDIR(status.st_mode) and os.listdir(path):  # an empty one awaits outputs
                     digests[path] = _listing_digest(path)
                 elif stat.S_ISREG(status.st_mode):
                     digests[path] = str(status.st_size) if is_large else file_digest(path)
@@ -56,6 +56,8 @@ def option_digests(config: Config) -> dict[str, str]:
 
 def _paths_named_by(text: str) -> dict[str, os.stat_result]:
     if not text.strip("./*") or "\0" in text:  # a decimal point, a separator or a wildcard
+        return {}
+    if text.isidentifier() and glob.glob("*.py", root_dir=text):  # a word such as "test" resembles a package
         return {}
     inside = os.path.join(glob.escape(text), "**") if os.path.isdir(text) else text
     named = os.path.dirname(text) if "*" in text else text  # a pattern's folder shows new matches

@@ -93,10 +93,11 @@ def repeat(config: Config) -> Experiment:
 
 
 def test_code_is_followed_through_imports_and_comments_do_not_count(config: Config) -> None:
+    write("wages/rates.py", '"""Pay."""\nRATE = 1.0\n')
     before = code_digests(config)
     own = [name for name in before if not name.startswith("tests/")]
     assert own == ["wages/__init__.py", "wages/game.py", "wages/rates.py"]
-    write("wages/rates.py", "RATE=1.0  # per step\n")
+    write("wages/rates.py", '"""Wages."""\nRATE=1.0  # per step\n')
     assert code_digests(config) == before
 
 
@@ -221,9 +222,9 @@ def test_data_that_are_edited_while_a_run_is_open_do_not_become_an_output(config
 )
 def test_files_that_only_the_code_names_are_inputs(config, line, name):
     write("wages/game.py", f"{FILES['wages/game.py']}\n{line}\n")
-    write(name, "1")
+    write(name, "x = 1")
     before = input_digests(config)
-    write(name, "2")
+    write(name, "x = 2")
     assert changed_inputs(Path("run"), before, config) == {name}
 
 
@@ -233,3 +234,13 @@ def test_a_key_in_an_options_url_is_never_stored(config, tmp_path):
         Experiment.start(config.with_value("environment.factory_options", options))
     assert "invented" not in str(caught.value)
     assert not list(tmp_path.glob("**/config.yaml"))
+
+
+@pytest.mark.parametrize(("word", "name"), [("test", "test/test_more.py"), ("frames", "frames/1.png")])
+def test_a_package_or_an_empty_folder_that_a_word_names_is_no_input(config, word, name):
+    write("test/test_game.py", "")
+    Path("frames").mkdir()
+    config = config.with_value("environment.test_options", {"log": word})
+    before = input_digests(config)
+    write(name, "new")
+    assert not changed_inputs(Path("run"), before, config)

@@ -42,7 +42,7 @@ class OutputWatch:
 
 def _has_content(path: str) -> bool:
     with suppress(OSError):  # a temporary file
-        return bool(os.listdir(path) if os.path.isdir(path) else os.path.getsize(path))
+        return os.path.isdir(path) or os.path.getsize(path) > 0
     return False
 
 
