@@ -182,6 +182,7 @@ def test_agents_that_do_not_fit_are_refused_without_leaving_a_folder(setting, va
 
 def test_agents_with_other_features_are_refused():
     other = build_config("manufacturing").environment.model_dump(exclude_defaults=True)
+    del other["action_type"]  # the algorithm chooses it
     config = build_config("job_shop", ADAPTING | {"environment": other})
     with pytest.raises(CheckpointError, match="initial_checkpoint: builtin:tiny: belongs to another"):
         Experiment.start(config)

@@ -151,7 +151,9 @@ def test_documented_commands_have_valid_arguments(
     def validate(options: argparse.Namespace, overrides: dict[str, Any]) -> int:
         config = getattr(options, "config", None)
         if config is None or config in SHIPPED or (root / config).exists():
-            build_config(config, overrides, getattr(options, "size", None))
+            is_stored = config is None and getattr(options, "checkpoint", None)  # its settings are unknown
+            lenient = {"refuse_unused": "none"} if is_stored else {}
+            build_config(config, overrides, getattr(options, "size", None), **lenient)
         validated.append(options.command)
         return 0
 

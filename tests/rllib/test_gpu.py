@@ -51,10 +51,11 @@ def assert_learned_on_the_gpu(cuda):
 @pytest.mark.parametrize("algorithm", RUNS)
 def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
-    settings = {**RUNS[algorithm], "training.algorithm": algorithm, "training.output_dir": str(tmp_path)}
-    config = build_config(
-        "talking_shop" if algorithm == "AuctionPPO" else None, {**SMALL, **RLLIB, **settings}
-    )
+    settings = {**SMALL, **RLLIB, **RUNS[algorithm], "training.algorithm": algorithm}
+    if algorithm in ("DQN", "SAC"):
+        del settings["training.num_epochs"]
+    settings["training.output_dir"] = str(tmp_path)
+    config = build_config("talking_shop" if algorithm == "AuctionPPO" else None, settings)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
         assert_learned_on_the_gpu(cuda)

@@ -65,6 +65,8 @@ def test_run_trains_and_resumes(
         **TINY,
         **overrides,
     }
+    if algorithm in ("DQN", "SAC"):
+        del settings["training.num_epochs"]
     settings["training.output_dir"] = str(tmp_path)
     config = build_config(root / "rllib_configs" / "test.yaml", settings)
     with Experiment.start(config) as experiment:

@@ -82,7 +82,8 @@ def rewards(folder: Path) -> list[float]:
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
 @pytest.mark.parametrize("factory", EXAMPLES, ids=lambda path: path.rpartition(".")[2])
 def test_example_trains(factory: str, trainer: str, ray_cluster: Any, tmp_path: Path) -> None:
-    assert train(tmp_path, factory, EXAMPLES[factory], f"{BRIEFLY} --training.trainer {trainer}") == 0
+    flags = BRIEFLY.replace("episode_length 6", "episode_length 42") if "Connect4" in factory else BRIEFLY
+    assert train(tmp_path, factory, EXAMPLES[factory], f"{flags} --training.trainer {trainer}") == 0
     assert np.isfinite(rewards(tmp_path)).all()
 
 

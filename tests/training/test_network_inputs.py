@@ -224,7 +224,8 @@ def test_impossible_video_is_an_error_and_leaves_no_file(tmp_path, capsys, name,
 def test_benchmark_configurations_train_and_evaluate(tmp_path, name):
     short = {"num_episodes": 4, "total_envs": 2, "fragment_length": 6, "evaluation_episodes": 2}
     options = [word for key, value in short.items() for word in (f"--training.{key}", str(value))]
-    options += ["--environment.max_episode_length", "6", "--training.output_dir", str(tmp_path)]
+    steps = "40" if name == "cooperative_pong" else "6"  # enough to lose the ball
+    options += ["--environment.max_episode_length", steps, "--training.output_dir", str(tmp_path)]
     options += ["--training.num_epochs", "1", "--training.report", "false"]
     assert main(["--config", name, "--quiet", "--training.name", "run", *options]) == 0
     assert "trained" in (tmp_path / "run" / "comparison.txt").read_text()

@@ -26,6 +26,7 @@ from pydantic_core import CoreSchema
 from camac_dra.utils.job_paths import find_earlier_output
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.upload.local_files import local_copy
+from camac_dra.utils.urls import redact
 
 logger = logging.getLogger(__name__)
 
@@ -65,7 +66,7 @@ def _find_file(path: str) -> str:
         if moved.is_file():
             logger.warning("%s no longer exists; using %s instead", path, moved)
             return str(moved)
-    raise ValueError(f"the file {path!r} does not exist (current folder: {Path.cwd()})")
+    raise ValueError(f"the file {redact(path)!r} does not exist (current folder: {Path.cwd()})")
 
 
 def _absolute_checkpoint(path: str) -> str:
