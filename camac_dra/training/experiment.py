@@ -44,7 +44,6 @@ from camac_dra.training.global_generators import preserved_global_generators, se
 from camac_dra.training.improvement import is_still_improving
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, changed_inputs_error
-from camac_dra.training.persistence.rescoring import validate_again
 from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -58,6 +57,7 @@ from camac_dra.training.persistence.run_directory import (
     recorded_data,
 )
 from camac_dra.training.persistence.stores import check_no_credentials, is_url
+from camac_dra.training.rescoring import validate_again
 from camac_dra.training.resume_command import with_setting
 from camac_dra.training.training_loop import Status, TrainingLoop, spread_over
 from camac_dra.training.worker_check import check_workers

@@ -40,8 +40,8 @@ from camac_dra.training.metrics import (
     iteration_row,
     policy_breakdown,
 )
-from camac_dra.training.persistence.rescoring import rescore_checkpoints
 from camac_dra.training.persistence.run_directory import RunDirectory
+from camac_dra.training.rescoring import rescore_checkpoints
 from camac_dra.training.resume_command import resume_command, without_cluster
 from camac_dra.utils.cluster.work_time import WAITING_SHARE
 from camac_dra.utils.config.code_settings import trust_arguments

@@ -68,7 +68,8 @@ def _parse(content: bytes, package: tuple[str, ...]) -> tuple[bytes, frozenset[s
             if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):  # a docstring
                 node.value = ast.Constant("")
         texts = frozenset(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
-        imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts)))
+        names = filter(str.isidentifier, texts) if b"import_module" in content else ()
+        imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts), *names))
         return ast.unparse(tree).encode(), texts, imported
     return content, frozenset(), frozenset()
 

@@ -218,6 +218,7 @@ def test_data_that_are_edited_while_a_run_is_open_do_not_become_an_output(config
         ("FILE = 'demand.csv'", "demand.csv"),
         ("FILE = Path(__file__).parent / 'tables' / 'demand.csv'", "wages/tables/demand.csv"),
         ("def load(): return importlib.import_module('wages.unused')", "wages/unused.py"),
+        ("def load(): return importlib.import_module('tariffs')", "tariffs.py"),
     ],
 )
 def test_files_that_only_the_code_names_are_inputs(config, line, name):
