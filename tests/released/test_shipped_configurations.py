@@ -15,6 +15,20 @@ from camac_dra.utils.config.config_file import read_config_file
 from camac_dra.utils.config.config_loader import SHIPPED, build_config
 
 RELEASED = Path(__file__).with_name("run_names.json")
+# The settings that a command had when its runs were stored, if they have been corrected since.
+RELEASED_SETTINGS = {
+    "iot --size full": {
+        "model.learning_rate": 0.004,
+        "training.switch_cost": 0.0,
+        "training.num_episodes": 960,
+        "training.total_envs": 32,
+        "training.fragment_length": None,
+        "training.batch_size": 2048,
+        "training.num_epochs": None,
+        "training.evaluation_interval": 20,
+        "training.evaluation_episodes": 10,
+    }
+}
 
 
 def run_names() -> dict[str, str | None]:
@@ -24,7 +38,7 @@ def run_names() -> dict[str, str | None]:
             data = read_config_file(file)[0]
             for size, preset in {None: {}, **data.get("sizes", {})}.items():
                 command = f"{name} --size {size}" if size else name
-                variants: dict[str, dict[str, str]] = {command: {}}
+                variants = {command: RELEASED_SETTINGS.get(command, {})}
                 if (data | preset).get("rllib"):
                     variants[f"{command} --training.trainer rllib"] = {"training.trainer": "rllib"}
                 for key, overrides in variants.items():
