@@ -10,6 +10,7 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.environment import ForeignVectorEnvironment
+from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.training.evaluation.third_party.random_play import RandomActions
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.test_foreign_answers import Scripted
@@ -128,6 +129,11 @@ def test_masks_come_from_a_wrapper_between_others():
             return ROWS[::-1]
 
     assert masks_of(gymnasium.Wrapper(Masking(Battle())), 0) == [ROWS[::-1]]
+
+
+def test_the_space_of_an_observed_mask_may_allow_negative_values():
+    observation = spaces.Dict({"action_mask": spaces.Box(-1e9, 1.0, (3,)), "load": spaces.Discrete(2)})
+    assert CommonSpaces(["a"], [observation], [spaces.Discrete(3)]).masked
 
 
 def test_a_mask_of_logits_is_refused():

@@ -34,19 +34,23 @@ def possible_actions(name: Hashable, space: spaces.Space[Any], *sources: Any) ->
     ]
     if not masks_found:
         return None
-    sizes = choices(space)
-    possible = [np.ones(size, bool) for size in sizes]
+    possible = [np.ones(size, bool) for size in choices(space)]
     for mask in masks_found:
-        parts = split_mask(space, mask)
-        if not sizes or parts is None:
-            raise ConfigurationError(
-                f"the {MASK!r} of {name!r} has shapes {_shapes(mask)}, which do not match the action space "
-                f"{space}. {_advice(sizes)}"
-            )
+        parts = checked_parts(name, space, mask)
         if parts[0].dtype.kind == "f" and any(part.min() < 0 for part in parts):  # added to the logits
             raise ConfigurationError(f"the {MASK!r} of {name!r} must be 1 for valid actions and 0 for others")
         possible = [allowed & part.astype(bool) for allowed, part in zip(possible, parts, strict=True)]
     return [part if part.any() else ~part for part in possible]
+
+
+def checked_parts(name: Hashable, space: spaces.Space[Any], mask: Any) -> list[np.ndarray]:
+    """Return the result of `split_mask`, or raise `ConfigurationError` if the shapes do not fit."""
+    if not (parts := split_mask(space, mask)):
+        raise ConfigurationError(
+            f"the {MASK!r} of {name!r} has shapes {_shapes(mask)}, which do not match the action space "
+            f"{space}. {_advice(choices(space))}"
+        )
+    return parts
 
 
 def component_masks(mask: Any) -> list[np.ndarray]:

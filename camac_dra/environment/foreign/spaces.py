@@ -23,7 +23,7 @@ from camac_dra.environment.foreign.action_parts import (
     leaves,
 )
 from camac_dra.environment.foreign.actions import common_box, from_flat, to_space, unbatch
-from camac_dra.environment.foreign.masks import MASK, possible_actions
+from camac_dra.environment.foreign.masks import MASK, checked_parts, possible_actions
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.values import (
     check_bytes,
@@ -293,4 +293,4 @@ def _check_mask_space(name: Hashable, space: Any, action: Space) -> None:
             f"got {space}"
         )
     _check_observation_space(name, space[MASK])
-    possible_actions(name, action, {MASK: space[MASK].sample()})  # raises on a mismatch
+    checked_parts(name, action, space[MASK].sample())
