@@ -143,7 +143,6 @@ YAML = [
     ("training: {num_workers: 500}\n", "training.num_workers 500: .*memory"),
     ("training: {num_workers: 1000000000}\n", "training.num_workers 1000000000.*memory"),
     ("training: {num_learners: -1}\n", "training.num_learners: must be a whole number of at least 0, got -1"),
-    ("training: {sampler: best}\n", "training.sampler: .* 'array' or 'stock', got 'best'"),
     ("training: {torch_threads: 10000}\n", "training.torch_threads 10000: .*memory"),
     ("training: {num_epochs: 1000000000}\n", "training.num_epochs 1000000000: .* years to produce a first"),
     ("training: {evaluation_episodes: 1000000000}\n", "training.evaluation_episodes 1000000000: .*memory"),

@@ -23,9 +23,10 @@ MASK_NAMES = frozenset(
     for kind in ("allowed", "avail", "available", "feasible", "legal", "valid")
     for noun in ("actions", "moves", *_OF_ACTIONS)
 ).union(_OF_ACTIONS, ["legal_mask", "valid_avail_actions_mask"], _UNCLEAR)
+# Methods such as get_valid_actions are often a simulator's helpers, with other arguments or joint actions.
 MASK_METHODS = (
-    *(MASK, "action_masks", "valid_action_mask", "legal_actions"),
-    *("get_action_mask", "get_action_masks", "get_avail_actions", "get_legal_actions", "get_valid_actions"),
+    *(MASK, "action_masks", "valid_action_mask"),
+    *("get_action_mask", "get_action_masks", "get_avail_actions"),
 )
 
 
