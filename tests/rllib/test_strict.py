@@ -147,6 +147,8 @@ def test_training_waits_for_lost_env_runners_until_a_timeout(
         ray.kill(runner, no_restart=False)
         while trainer.counters.iterations < 6:
             trainer.train()
+        # If a fragment in flight died with the runner, all processes have been replaced.
+        (runner,) = trainer.rllib.env_runner_group._worker_manager.actors().values()
         ray.kill(runner, no_restart=True)
         while trainer.train():  # drain in-flight fragments
             pass
