@@ -67,11 +67,21 @@ def _parse(content: bytes, package: tuple[str, ...]) -> tuple[bytes, frozenset[s
         for node in ast.walk(tree):
             if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):  # a docstring
                 node.value = ast.Constant("")
+            elif isinstance(node, ast.JoinedStr):  # Python 3.12.3 adds empty parts to an f-string
+                node.values = [part for part in node.values if getattr(part, "value", None) != ""]
         texts = frozenset(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
         names = filter(str.isidentifier, texts) if b"import_module" in content else ()
         imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts), *names))
-        return ast.unparse(tree).encode(), texts, imported
+        return ascii(_canonical(tree)).encode(), texts, imported
     return content, frozenset(), frozenset()
+
+
+def _canonical(node: object) -> object:
+    """Return a syntax tree as plain values. `ast.dump` and `ast.unparse` differ between Python versions."""
+    if isinstance(node, ast.AST):
+        fields = {name: _canonical(value) for name, value in ast.iter_fields(node) if value not in (None, [])}
+        return type(node).__name__, fields
+    return [_canonical(item) for item in node] if isinstance(node, list) else node
 
 
 def _module_files(name: str) -> Iterator[tuple[Path, Path]]:

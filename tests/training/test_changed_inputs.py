@@ -101,6 +101,21 @@ def test_code_is_followed_through_imports_and_comments_do_not_count(config: Conf
     assert code_digests(config) == before
 
 
+def test_code_has_the_same_digest_in_every_python_version(config: Config) -> None:
+    write("wages/rates.py", "def pay(row, width):\n    return f\"{row['wage']:{width}}\"\n")
+    assert code_digests(config)["wages/rates.py"].startswith("07d4cfa6479c2e44")
+
+
+def test_each_small_edit_changes_the_digest(config: Config) -> None:
+    values = ["0", "0.0", "False", "None", "''", "b''", "[]", "()", "f()", "f('')", "x[1:]", "x[:1]"]
+    values += ["{**x}", "{None: x}", "f'{x}'", "f'{x} '", "f'{x!r}'", "f'{x:{y}}'"]
+    digests = set()
+    for value in values:
+        write("wages/rates.py", f"RATE = {value}\n")
+        digests.add(code_digests(config)["wages/rates.py"])
+    assert len(digests) == len(values)
+
+
 @pytest.mark.slow
 def test_finished_run_answers_only_for_its_own_code_and_data(config: Config) -> None:
     run = repeat(config).run.path
