@@ -492,7 +492,7 @@ class MeasuredPlant(Plant):
         self._publish_measurement()
 
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
-        """Estimate the work (1, N, R) done in the last step, at most what was pending; None without usage."""
+        """Estimate the work (1, N, R) done in the last step, capped by the backlog; None without usage."""
         used = self._measurement.used
         if used is None:
             return None

@@ -159,7 +159,7 @@ class _Ledger:
         return [(index, pods.pod) for index, pods in enumerate(waiting) if self._remaining[row][index]]
 
     def _available_capacity(self, row: int) -> np.ndarray:
-        """Return what (R,) can be added to a namespace's quota. An idle one may take others' reserves."""
+        """Return the headroom (R,) of a namespace's quota. An idle namespace may take others' reserves."""
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
         return (
             np.minimum(self._capacity.ceiling(row, taken), self._upper_bounds[row]) - self._taken[row]

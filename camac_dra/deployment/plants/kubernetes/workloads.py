@@ -119,13 +119,13 @@ class Resources:
         return self._combine_charges(pod["spec"], charge) * [name not in exempt for name in self.names]
 
     def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
-        """Return what a new pod would count (R,) against a quota, given the LimitRanges' ``defaults``."""
+        """Return a new pod's charge (R,) against a quota, given the LimitRanges' ``defaults``."""
         return self._combine_charges(
             spec, lambda container: self.amounts({**defaults, **declared_requests(container)})
         )
 
     def _combine_charges(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
-        """Return what a pod counts (R,) against a quota, given the ``charge`` (R,) of each container."""
+        """Return a pod's charge (R,) against a quota, given the ``charge`` (R,) of each container."""
         sidecars, startup = np.zeros((2, len(self.names)))
         for container in spec.get("initContainers", ()):  # each runs alone with the earlier sidecars
             startup = np.maximum(startup, sidecars + charge(container))
