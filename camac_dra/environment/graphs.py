@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Sequence
+from itertools import combinations
 from pathlib import Path
 from xml.etree.ElementTree import ParseError
 
@@ -20,6 +22,15 @@ def complete_graph(size: int) -> nx.Graph:
     """Return the graph with all edges between ``size`` nodes; raise `TopologyError` if they are too many."""
     _check_num_edges(math.comb(size, 2))
     return nx.complete_graph(size)
+
+
+def side_graph(sides: Sequence[str]) -> nx.Graph:
+    """Return the graph with all edges between the nodes that have the same entry in ``sides``."""
+    _check_num_edges(sum(math.comb(size, 2) for size in Counter(sides).values()))
+    graph = nx.empty_graph(len(sides))
+    for members in nx.utils.groups(dict(enumerate(sides))).values():
+        graph.add_edges_from(combinations(members, 2))
+    return graph
 
 
 def generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
@@ -55,8 +66,8 @@ def _check_num_edges(edges: float) -> None:
 
 def read_graphml(
     file: str | None, agents: list[str], by_index: bool = True
-) -> Iterator[tuple[str, str, float]]:
-    """Yield the edges (a, b, weight) of a GraphML file, ignoring their direction.
+) -> tuple[list[tuple[str, str, float]], bool]:
+    """Return the edges (source, target, weight) of a GraphML file, and whether they are directed.
 
     Numbered nodes are the agents with those indices or, without ``by_index``, with those names.
 
@@ -83,5 +94,18 @@ def read_graphml(
             f" agents. Name the nodes after the agents (such as {agents[0]!r}){numbering}."
             + did_you_mean(unknown, agents)
         )
-    for a, b, attributes in graph.edges(data=True):
-        yield names[a], names[b], attributes.get("weight", 1.0)
+    edges = [(names[a], names[b], weight) for a, b, weight in graph.edges(data="weight", default=1.0)]
+    return edges, graph.is_directed()
+
+
+def check_two_way(file: str | None, agents: list[str]) -> None:
+    """Raise `TopologyError` if a GraphML file has a directed edge without its reverse."""
+    edges, is_directed = read_graphml(file, agents)
+    pairs = {(source, target) for source, target, _ in edges}
+    for source, target, _ in edges if is_directed else ():
+        if (target, source) not in pairs:
+            raise TopologyError(
+                f"environment.topology_options.file: {file!r} has a one-way link from {source!r} to "
+                f"{target!r}, but the links of the built-in problems carry messages in both directions. Save "
+                'the graph with edgedefault="undirected"'
+            )

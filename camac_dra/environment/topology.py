@@ -31,7 +31,7 @@ _MAX_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
 class Topology:
     """The agents' communication graph; the weight of an edge is its length.
 
-    Messages take longer to cross longer edges (see `neighbourhood.edge_delays`). If an agent can observe only
+    Messages take longer to cross longer edges (see `edge_delays`). If an agent can observe only
     a limited number of neighbours, it observes the nearest. Edges are undirected, with no self-loops.
 
     Attributes:
@@ -71,10 +71,10 @@ class Topology:
         """The graph over agent indices. None stands for a complete one of unit weights and implicit edges."""
         return self._graph_of(())
 
-    def _graph_of(self, connections: Iterable[tuple[Any, ...]]) -> nx.Graph:
+    def _graph_of(self, connections: Iterable[tuple[Any, ...]], is_directed: bool = False) -> nx.Graph:
         import networkx as nx
 
-        graph = nx.empty_graph(len(self.agents))
+        graph = nx.empty_graph(len(self.agents), nx.DiGraph if is_directed else nx.Graph)
         for connection in connections:
             if not isinstance(connection, (tuple, list)) or len(connection) not in (2, 3):
                 raise TopologyError(
@@ -98,6 +98,8 @@ class Topology:
         options: TopologyOptions | None = None,
         *,
         by_index: bool = True,
+        one_way: bool = False,
+        sides: Sequence[str] | None = None,
     ) -> Topology:
         """Generate a topology of a built-in kind; the same arguments give the same graph.
 
@@ -118,24 +120,28 @@ class Topology:
         Any `edges` in the options are then added with `add_edge`. Numbers in them and in a file are the
         agents' indices or, without `by_index`, their names.
 
+        With `one_way`, a directed file keeps its directions in `degrees` and `neighbor_arrays`, where an
+        edge's target has the source as a neighbour. With a name for each agent in `sides`, `fully_connected`
+        joins only the agents of one side.
+
         Raises:
             TopologyError: the kind is unknown, there are too many edges, or the file does not match the
                 agents.
         """
         options = options or TopologyOptions()  # type: ignore[call-arg]
         check_one_of("topology", kind, _KINDS, TopologyError)
-        if kind == "fully_connected":
-            topology = cls(agents)
+        topology = cls(agents)
+        if kind == "fully_connected" and sides is None:
             topology._graph = None
-        elif kind == "edges":
-            topology = cls(agents)
-        else:
-            from camac_dra.environment.graphs import generate_graph, read_graphml
+        elif kind != "edges":
+            from camac_dra.environment.graphs import generate_graph, read_graphml, side_graph
 
             if kind == "graphml":
-                topology = cls(agents, read_graphml(options.file, list(agents), by_index))
+                edges, is_directed = read_graphml(options.file, list(agents), by_index)
+                topology._graph = topology._graph_of(edges, is_directed and one_way)
+            elif kind == "fully_connected":
+                topology._graph = side_graph(sides or ())
             else:
-                topology = cls(agents)
                 topology._graph = generate_graph(kind, len(agents), options)
         named: dict[int | str, str] = dict(enumerate(agents)) if by_index else {}
         for edge in options.edges:
@@ -225,9 +231,10 @@ class Topology:
     @property
     def degrees(self) -> np.ndarray:
         """(N,) each agent's number of neighbours."""
-        if self.is_complete:
+        if self._graph is None:
             return np.full(len(self.agents), len(self.agents) - 1)
-        return np.bincount(self.edges.ravel(), minlength=len(self.agents))
+        receivers = self.edges[:, 1] if self._graph.is_directed() else self.edges.ravel()
+        return np.bincount(receivers, minlength=len(self.agents))
 
     def neighbor_arrays(self, max_neighbors: int | None = None) -> tuple[np.ndarray, np.ndarray]:
         """Return every agent's neighbours as padded arrays.
@@ -247,9 +254,7 @@ class Topology:
         """
         size = len(self.agents)
         graph = self._graph
-        width = max_neighbors
-        if width is None:
-            width = size - 1 if graph is None else max(degree for _, degree in graph.degree)
+        width = int(self.degrees.max()) if max_neighbors is None else max_neighbors
         if size * width > _MAX_CELLS:
             raise TopologyError(
                 f"neighbor_arrays: the neighbour table is too large. Its size, {size} agents x {width} "
@@ -264,7 +269,7 @@ class Topology:
             import networkx as nx
 
             rows = nx.to_scipy_sparse_array(graph, format="coo", dtype=float)
-            agent, neighbor = rows.coords  # (2E,)
+            neighbor, agent = rows.coords  # (2E,)
             length = rows.data
         order = np.lexsort(((neighbor - agent) % size, length, agent))
         order = order[_position_in_row(agent[order]) < width]

@@ -39,6 +39,7 @@ class StepResult:
     rewards_by_resource: np.ndarray | None = None  # (B, N, R) float64, sums to rewards; only if enabled
     info: dict[str, np.ndarray] = field(default_factory=dict)  # arrays of the step, e.g. grants (B, N, R)
     final_masks: np.ndarray | None = None  # (D, N, A) the ``action_masks`` of ``final_observations``
+    final_neighbours: np.ndarray | None = None  # (D, N, M) the ``named_neighbours`` at the ends, if any
     final_states: np.ndarray | None = None  # (D, S) global states at the ends, if read; 0 if terminal
     # (B, N) bool, the agent was truncated, and its episode goes on; None if there is no such agent
     truncated_agents: np.ndarray | None = None

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Protocol, runtime_checkable
@@ -12,6 +12,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.agreement import Agreement
+from camac_dra.environment.foreign.hearing import Hearing
 from camac_dra.environment.foreign.masks import MASK
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
@@ -27,6 +28,7 @@ from camac_dra.models.deciding import (
 )
 from camac_dra.models.distributions import ActionDistribution
 from camac_dra.models.layers import RecurrentTorso
+from camac_dra.models.neighbour_inputs import rows_of_agent, rows_of_team
 from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
     EntityScaler,
     ObservationScaler,
@@ -86,6 +88,7 @@ class JointPolicy:
     agreement: Agreement | None = None
     _action_mode = MOST_LIKELY
     _generator: torch.Generator | None = None
+    _hearing: Hearing | None = None  # of the running episodes
     _stacking: tuple[list[Any], bool] = ([], False)  # the last `acting_structure`, and whether it stacks
 
     def __init__(
@@ -156,7 +159,16 @@ class JointPolicy:
 
     def _joint_decider(self, agents: np.ndarray | None, num_envs: int, choose: Any) -> JointDecider:
         groups: Any = self._agents_by_actor(agents, num_envs)
-        return JointDecider([(part, actor, actor.make_decider()) for part, _, actor in groups], choose)
+        deciders = [(part, actor, actor.make_decider()) for part, _, actor in groups]
+        return JointDecider(deciders, choose, partial(self._remember, agents))
+
+    def _remember(self, agents: np.ndarray | None, cell: Any, features: torch.Tensor) -> torch.Tensor:
+        """Advance the hidden state of ``agents`` with a GRU ``cell`` on features (B, n, H), and return it."""
+        hidden = self.hidden_state(len(features))
+        selector = slice(None) if agents is None else agents
+        state = cell(features.flatten(0, 1), hidden[:, selector].flatten(0, 1))
+        hidden[:, selector] = state.unflatten(0, features.shape[:2])
+        return state
 
     def _stop_training(self) -> None:
         for actor in self.actors:
@@ -230,6 +242,7 @@ class JointPolicy:
         *,
         action_mode: str | None = None,
         present: np.ndarray | None = None,
+        senders: np.ndarray | None = None,
     ) -> np.ndarray:
         """Return the actions (B, n, *action_shape) of n agents, scaled to the action bounds.
 
@@ -241,6 +254,8 @@ class JointPolicy:
             present: (B, N), False for the agents that do not act; see `only_for`. In a third-party
                 environment, their neighbours do not hear them, and a policy that reads neighbours needs the
                 observations of all agents.
+            senders: (B, N, M) the indices of the agents that each one hears, padded with -1. Required if the
+                simulator names the neighbours.
 
         Raises:
             ModelError: an output is NaN, the number of agents is wrong, or required masks are missing.
@@ -259,7 +274,11 @@ class JointPolicy:
                     f"observations must have the shape (environments, {count} agents, ...), got "
                     f"{np.shape(observations)}. For some of the agents, pass their indices as agents"
                 )
-            observations = self.team.network_inputs(np.asarray(observations), indices, present)
+            observations = np.asarray(observations)
+            if self.team.neighbours is None or self.team.is_converted(observations):
+                observations = self.team.features(observations, indices)
+            else:
+                observations = rows_of_team(self.team, observations, indices, present, senders)
         rows = torch.from_numpy(np.ascontiguousarray(observations)).to(self.actors[0].device)
         with self.only_for(present):
             return self.choose(self._head_inputs(rows, indices).cpu(), indices, masks, mode)
@@ -426,6 +445,7 @@ class JointPolicy:
         *,
         action_mode: str | None = None,
         neighbours: Mapping[Any, Any] | None = None,
+        senders: Iterable[Hashable] | None = None,
     ) -> Any:
         """Return one agent's action for one observation. A discrete action is returned as an int.
 
@@ -441,10 +461,13 @@ class JointPolicy:
             action_mode: overrides the policy's action mode for this call.
             neighbours: the observations of the agents that act in this step, by id, for a policy that reads
                 neighbours in a third-party environment. Only the agent's neighbours among them are read.
+            senders: the ids of the agent's neighbours in this step, such as ``infos[agent]["neighbors"]``.
+                Required if the simulator names the neighbours. No message is lost or delayed here.
 
         Raises:
             ModelError: the observation has the wrong shape or is not finite, ``agent_id`` is unknown, or it,
-                the mask or ``neighbours`` is missing when required, or the agents talk through boards.
+                the mask, ``neighbours`` or ``senders`` is missing when required, or the agents talk through
+                boards.
             ActionError: the mask allows no action or does not match the action space.
         """
         if self.has_boards:
@@ -455,7 +478,8 @@ class JointPolicy:
             raise ModelError("the agents have different action spaces, so act needs agent_id")
         row, mask = self._to_network_input(observation, agent_id, index, spaces)
         if self.team is not None and self.team.neighbours is not None:
-            row = self._with_neighbours(self.team, index, row, neighbours)
+            read = partial(self._to_network_input, spaces=spaces)
+            row = rows_of_agent(self.team, index, row, neighbours, senders, lambda *each: read(*each)[0])
         if action_mask is not None:
             mask = self._combine_masks(mask, action_mask, index, spaces)
         elif spaces is not None and self._lacks_mask(observation, agent_id, spaces):
@@ -469,25 +493,6 @@ class JointPolicy:
         if spaces is not None:
             return spaces.own_action(index, action)
         return int(action) if action.ndim == 0 else action
-
-    def _with_neighbours(
-        self, team: PolicyMapping, index: int, row: np.ndarray, others: Mapping[Any, Any] | None
-    ) -> np.ndarray:
-        """Return the ``graph`` rows of an agent, given its converted observation and the others' own."""
-        if not isinstance(others, Mapping):
-            raise ModelError(
-                "the policy reads the observations of an agent's neighbours. Pass them by agent id, as in "
-                "act(observations[agent], agent, neighbours=observations)"
-            )
-        assert team.neighbours is not None
-        rows = np.zeros((1, len(team.agent_ids), row.size), np.float32)
-        present = np.zeros(rows.shape[:2], bool)
-        rows[0, index] = row.ravel()
-        for agent, observation in others.items():
-            if (other := self._agent_index(team, agent)) in team.neighbours[index]:
-                rows[0, other] = self._to_network_input(observation, agent, other, team.own_spaces)[0].ravel()
-                present[0, other] = True
-        return team.network_inputs(rows, present=present)[0, index]
 
     def _lacks_mask(self, observation: Any, agent_id: Hashable | None, spaces: AgentSpaces) -> bool:
         """Return whether the agent had masks in training, and its observation holds none."""
@@ -557,8 +562,8 @@ class JointPolicy:
 
     def _agent_index(self, team: PolicyMapping, agent_id: Hashable | None) -> int:
         agent_names = team.agent_ids
-        if agent_id is not None and str(agent_id) in agent_names:
-            return agent_names.index(str(agent_id))
+        if agent_id is not None and str(agent_id) in team.indices:
+            return team.indices[str(agent_id)]
         is_unambiguous = len(agent_names) == 1 or not (
             self.actors[0].memory_size or team.num_ids or team.neighbours
         )
@@ -575,7 +580,8 @@ class JointPolicy:
     # The interface shared with heuristics
 
     def begin(self, env: Any) -> None:
-        """Clear the hidden state at the start of an episode."""
+        """Clear the hidden state and any messages at the start of an episode."""
+        self._hearing = None
         self.reset()
 
     def actions_in(self, env: Any) -> np.ndarray:
@@ -583,10 +589,13 @@ class JointPolicy:
         masks = getattr(env, "action_masks", None)
         if self.memory is not None:
             self.forget(self.restarting(env))
-        if self.team is not None and self.team.neighbours is not None:
-            return self.actions(env.observations, masks=masks, present=env.present)
+        observations = env.observations
+        team = self.team
+        if team is not None and team.neighbours is not None and not team.is_converted(observations):
+            self._hearing = hearing = self._hearing or Hearing(team.neighbours, team.channel)
+            observations = hearing.rows(team.features(observations), hearing.links_in(env))
         with self.only_for(getattr(env, "present", None)):
-            return self.actions(env.observations, masks=masks)
+            return self.actions(observations, masks=masks)
 
     def requests(self, env: Any) -> np.ndarray:
         """Choose actions for the latest observations of ``env``, and return them as resource requests.

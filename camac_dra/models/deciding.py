@@ -13,6 +13,7 @@ from typing import Any, Literal, Protocol
 import numpy as np
 import torch
 
+from camac_dra.models.layers import RecurrentTorso
 from camac_dra.utils.errors import ModelError
 
 Audience = Literal["nobody", "neighbours", "everyone"]
@@ -96,10 +97,14 @@ class JointDecider:
     Attributes:
         groups: for each network, the positions of its agents among the n agents, its `Actor` and its decider.
         choose: maps the actors' joined outputs to the result of `act`.
+        remember: maps a `RecurrentTorso`'s cell and its inputs (B, n, H) to the next hidden state (B * n, M).
     """
 
     groups: Sequence[tuple[Any, Any, Decider]]
     choose: Callable[..., np.ndarray]
+    remember: Callable[[Any, torch.Tensor], torch.Tensor] = lambda cell, features: cell(
+        features.flatten(0, 1)
+    )
 
     @property
     def audience(self) -> Audience:
@@ -136,7 +141,9 @@ class JointDecider:
         parts = []
         for (selector, actor, decider), part in zip(self.groups, prepared.inputs, strict=True):
             features = torch.as_tensor(decider.act(part, heard), device=actor.device).flatten(2)
-            outputs = actor.from_features(features.flatten(0, 1)).t()
+            is_recurrent = isinstance(actor.torso, RecurrentTorso)
+            rows = self.remember(actor.torso.cell, features) if is_recurrent else features.flatten(0, 1)
+            outputs = actor.from_features(rows).t()
             parts.append((selector, outputs.unflatten(0, features.shape[:2]).cpu()))
         return self.choose(merge_groups(parts), **_masks_keyword(prepared))
 
@@ -171,7 +178,10 @@ def reproduces_actor(actor: Any) -> bool:
     assert prepared.message is not None
     heard = Heard(prepared.message[:, order[:, 1:]], np.ones((1, agents, size - 1), bool))
     outputs = decider.act(prepared, heard)[0]
-    expected = actor(torch.from_numpy(rows[order]).to(actor.device)).t().cpu().numpy()
+    observations = torch.from_numpy(rows[order]).to(actor.device)
+    memory = observations.new_zeros(agents, actor.memory_size)
+    scores = actor.step(observations, memory)[0] if actor.memory_size else actor(observations)
+    expected = scores.t().cpu().numpy()
     return outputs.shape == expected.shape and np.allclose(outputs, expected, rtol=1e-3, atol=1e-4)
 
 

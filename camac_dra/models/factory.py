@@ -217,6 +217,8 @@ def _build_policy_layers(
         )
         return by_resource, by_resource.linear(head.num_outputs, POLICY_GAIN, generator)
     torso = _build_torso(model, shape, generator, team.picture)
+    if model.recurrent_size is not None:
+        torso = RecurrentTorso(torso, model.recurrent_size, generator)
     return torso, linear(torso.output_size, head.num_outputs, POLICY_GAIN, generator)
 
 
@@ -246,9 +248,8 @@ def _build_torso(
     layers = model.hidden_sizes
     activation = model.activation
     if model.type not in ENTITY_MODELS:
-        if model.recurrent_size is not None:
-            return RecurrentTorso(size, layers, activation, model.recurrent_size, generator, picture)
-        return feedforward_torso(size, layers, activation, generator, picture, layer_norm=model.layer_norm)
+        layer_norm = model.layer_norm and model.recurrent_size is None
+        return feedforward_torso(size, layers, activation, generator, picture, layer_norm=layer_norm)
     common: dict[str, Any] = {"num_heads": model.num_heads, "hidden_sizes": layers}
     common |= {"activation": activation, "seed": generator}
     if model.type == "attention":

@@ -6,7 +6,7 @@ import itertools
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import TypeVar
+from typing import Any, TypeVar
 
 import torch
 from torch import nn
@@ -174,22 +174,14 @@ class _LinearByResource(nn.Linear):
 
 
 class RecurrentTorso(nn.Module):
-    """An MLP followed by a gated recurrent unit (Cho et al. 2014), whose hidden state is the output.
+    """A feedforward torso followed by a gated recurrent unit (Cho et al. 2014), whose state is the output.
 
     The initial hidden state is zero.
     """
 
-    def __init__(
-        self,
-        input_size: int,
-        hidden_sizes: Sequence[int],
-        activation_name: str,
-        recurrent_size: int,
-        generator: torch.Generator | None = None,
-        picture: Picture | None = None,
-    ) -> None:
+    def __init__(self, mlp: Any, recurrent_size: int, generator: torch.Generator | None = None) -> None:
         super().__init__()
-        self.mlp = feedforward_torso(input_size, hidden_sizes, activation_name, generator, picture)
+        self.mlp = mlp
         self.cell = nn.GRUCell(self.mlp.output_size, recurrent_size)
         for weight in (self.cell.weight_ih, self.cell.weight_hh):
             for gate in weight.data.chunk(3):
@@ -201,6 +193,10 @@ class RecurrentTorso(nn.Module):
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Raise ``ModelError``, since a recurrent network needs its hidden state."""
         raise ModelError("model.recurrent_size: must be null, because this learner passes no hidden state")
+
+    def make_decider(self, actor: Any) -> Any:
+        """Return the decider of the layers before the GRU, or None if they send no messages."""
+        return self.mlp.make_decider(actor) if hasattr(self.mlp, "make_decider") else None
 
     def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Advance one step on inputs (rows, input_size), and return the features and the new hidden state.
@@ -220,7 +216,8 @@ class RecurrentTorso(nn.Module):
         ``paused`` (T, rows).
         """
         states = []
-        for step, (step_input, is_start) in enumerate(zip(self.mlp(x), starts, strict=True)):
+        inputs = self.mlp(x.flatten(0, 1)).unflatten(0, x.shape[:2])
+        for step, (step_input, is_start) in enumerate(zip(inputs, starts, strict=True)):
             before = memory.masked_fill(is_start[:, None], 0.0)
             memory = self.cell(step_input, before)
             if paused is not None:

@@ -15,7 +15,6 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.foreign.neighbours import neighbour_table
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import drop_retired_settings
 from camac_dra.models.acting import JointPolicy
@@ -36,6 +35,7 @@ from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.run_status import TrainingStatus, training_status
 from camac_dra.models.team import PolicyMapping
+from camac_dra.models.transfer import network_of, transferred_team
 from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
 from camac_dra.utils.config.code_settings import (
@@ -148,7 +148,8 @@ def load_policy_for(
     - It may list the same agents in another order, unless ``observation_type`` is ``full``. Each agent keeps
       its policy.
     - It may have a different number of neighbours if the network takes one input row per neighbour.
-    - A third-party environment may have another topology, under the same condition.
+    - A third-party environment may have another topology, under the same condition, and another channel. It
+      may have other agents with the same spaces if they share one policy without agent ids.
     - It may have different resources if ``observation_type`` is ``field``.
     - It may have a different number of actions if the network is a `ChoiceNetwork`.
 
@@ -165,16 +166,18 @@ def load_policy_for(
         env.close()  # its spaces are all that is needed
     assert policy.team is not None
     assert policy.config is not None
+    if problem.factory is not None and policy.config.environment.factory is not None:
+        team = transferred_team(policy, PolicyMapping.of(env), problem, checkpoint_name(path))
+        return _with_team(policy, team)
     new_team = replace(PolicyMapping.of(env), pauses_absent_agents=policy.team.pauses_absent_agents)
-    new_team = replace(new_team, masked_agents=policy.team.masked_agents)
     differing = policy.team.differences(new_team)
     if not differing:
-        return _with_topology(policy, problem, path)
+        return policy
     obstacle = None
     may_differ = {"agents", "observations"}
     if policy.config.environment.observation_type == "field":
         may_differ.add("resources")
-    network = getattr(policy.actors[0].torso, "model", None)
+    network = network_of(policy)
     if isinstance(network, ChoiceNetwork):
         may_differ.add("actions")
     if differing.keys() <= may_differ:
@@ -186,37 +189,20 @@ def load_policy_for(
                 by_name = dict(zip(policy.team.agent_ids, policy.team.assignment, strict=True))
                 assignment = tuple(by_name[name] for name in new_team.agent_ids)
                 new_team = replace(new_team, policies=policy.team.policies, assignment=assignment)
-            weights = (actor.inference_weights() for actor in policy.actors)
-            by_policy = dict(zip(new_team.policies, weights, strict=True))
-            transferred = joint_policy(policy.config, new_team, by_policy, policy.action_mode)
-            return TrainingStatus.of(policy).apply(transferred)
+            return _with_team(policy, new_team)
     raise CheckpointError(
         f"{checkpoint_name(path)}: belongs to another environment: {'; '.join(differing.values())}"
         + ("" if obstacle is None else f". To transfer a policy to other agents, {obstacle}")
     )
 
 
-def _with_topology(policy: JointPolicy, problem: EnvironmentConfig, path: StrPath) -> JointPolicy:
-    """Return ``policy`` with the neighbours that ``problem`` gives a third-party environment's agents."""
-    team = policy.team
-    assert team is not None
+def _with_team(policy: JointPolicy, team: PolicyMapping) -> JointPolicy:
+    """Return the networks of ``policy``, in their order, as the policies of ``team``."""
     assert policy.config is not None
-    if team.neighbours is None or not problem.observes_neighbours:
+    if team == policy.team:
         return policy
-    neighbours = neighbour_table(problem, team.agent_ids)
-    if neighbours == team.neighbours:
-        return policy
-    shape = (1 + len(neighbours[0]), team.observation_shape[1])
-    network = getattr(policy.actors[0].torso, "model", None)
-    if shape != team.observation_shape and not isinstance(network, EntityModel):
-        raise CheckpointError(
-            f"{path}: was trained with up to {len(team.neighbours[0])} neighbours, but this topology has "
-            f"{len(neighbours[0])}. Only an EntityModel accepts another number"
-        )
     weights = dict(zip(team.policies, (actor.inference_weights() for actor in policy.actors), strict=True))
-    team = replace(team, neighbours=neighbours, observation_shape=shape)
-    transferred = joint_policy(policy.config, team, weights, policy.action_mode)
-    return TrainingStatus.of(policy).apply(transferred)
+    return TrainingStatus.of(policy).apply(joint_policy(policy.config, team, weights, policy.action_mode))
 
 
 def _transfer_obstacle(
@@ -232,10 +218,7 @@ def _transfer_obstacle(
     ``new_shape`` is the shape of its observations.
     """
     if trained.environment.factory is not None or problem.factory is not None:
-        return (
-            "start a run from it with training.initial_checkpoint, since third-party observations may depend "
-            "on the agents"
-        )
+        return "both must be built-in problems, or both third-party environments"
     kinds = (trained.environment.observation_type, problem.observation_type)
     if len(team.policies) > 1 and {*team.agent_ids} != {*problem.agent_ids}:
         return (

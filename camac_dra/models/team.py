@@ -5,13 +5,14 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field
+from functools import cached_property
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ThirdPartyEnvironment
-from camac_dra.environment.foreign.neighbours import Neighbours, graph_rows
+from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, Neighbours, as_table
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
 from camac_dra.models.agent_spaces import AgentSpaces
@@ -40,6 +41,8 @@ class PolicyMapping:
     picture: Picture | None = None  # read by a convolutional network
     state_size: int = 0  # length of the environment's global state, if the learner uses it
     neighbours: Neighbours | None = None  # (N, M) padded with -1; their observations are rows of the input
+    channel: ChannelModel = PERFECT_CHANNEL  # of the links to the neighbours
+    id_positions: tuple[int, ...] | None = None  # (N,) in the one-hot id, if training had another order
     # Whether an absent agent's GRU stands still. False if our own trainer of an earlier release trained it.
     pauses_absent_agents: bool = field(default=False, compare=False)
     masked_agents: frozenset[str] = field(default=frozenset(), compare=False)  # had action masks in training
@@ -72,7 +75,7 @@ class PolicyMapping:
         additions: dict[str, Any] = {}
         if isinstance(env, TrainingView):
             additions = {"num_ids": env.num_ids, "picture": env.picture, "state_size": env.state_size}
-            additions["neighbours"] = env.neighbours
+            additions |= {"neighbours": env.neighbours, "channel": env.channel}
             if env.num_ids or env.picture is not None or env.neighbours is not None:
                 additions["unflattened_shape"] = env.env.single_observation_space.shape
         third_party = isinstance(env, ThirdPartyEnvironment | TrainingView)
@@ -95,35 +98,34 @@ class PolicyMapping:
         """The shape of one agent's observation as the environment returns it, without an agent id."""
         return self.unflattened_shape or self.observation_shape
 
-    def network_inputs(
-        self, observations: np.ndarray, agents: np.ndarray | None = None, present: np.ndarray | None = None
-    ) -> np.ndarray:
+    @cached_property
+    def indices(self) -> dict[str, int]:
+        """The index of each agent, by id."""
+        return {agent: index for index, agent in enumerate(self.agent_ids)}
+
+    def is_converted(self, observations: np.ndarray) -> bool:
+        """Return whether observations (B, n, ...) have the shape of the networks' inputs."""
+        return self.unflattened_shape is None or observations.shape[2:] == self.observation_shape
+
+    def features(self, observations: np.ndarray, agents: np.ndarray | None = None) -> np.ndarray:
         """Convert the observations (B, n, ...) of ``agents``, by default all, to the networks' inputs.
 
         Pictures are scaled down and ids appended, unless that is already done. Bytes stay uint8. With
-        `neighbours`, the result has ``graph`` rows, in which those not ``present`` (B, N) are masked.
+        `neighbours`, the result has yet to be arranged as ``graph`` rows.
 
         Raises:
-            ModelError: observations that need converting have another shape than the environment's, or
-                neighbours are needed and the observations are not those of all agents.
+            ModelError: observations that need converting have another shape than the environment's.
         """
         if self.picture is None or observations.dtype != np.uint8:
             observations = observations.astype(np.float32, copy=False)
-        if self.unflattened_shape is None or observations.shape[2:] == self.observation_shape:
+        if self.is_converted(observations):
             return observations
-        count = len(self.agent_ids if agents is None else agents)
-        _check_batch_shape(observations, count, self.unflattened_shape)
-        flat = flat_inputs(observations, self.picture, self.num_ids, agents)
-        if self.neighbours is None:
-            return flat
-        if agents is not None and not np.array_equal(agents, np.arange(len(self.agent_ids))):
-            raise ModelError(
-                "the policy reads neighbours, so it needs the observations of all agents, in order. Mark "
-                "those that are missing with present"
-            )
-        if present is not None and np.shape(present) != flat.shape[:2]:
-            raise ModelError(f"present must have the shape {flat.shape[:2]}, got {np.shape(present)}")
-        return graph_rows(flat, self.neighbours, None if present is None else np.asarray(present, bool))
+        _check_batch_shape(
+            observations, len(self.agent_ids if agents is None else agents), self.environment_shape
+        )
+        if self.id_positions is not None:
+            agents = np.array(self.id_positions)[slice(None) if agents is None else agents]
+        return flat_inputs(observations, self.picture, self.num_ids, agents)
 
     @property
     def resets_absent_agents(self) -> bool:
@@ -192,6 +194,7 @@ class PolicyMapping:
             "state_size": self.state_size,
             "pauses_absent_agents": self.pauses_absent_agents,
             **({} if self.neighbours is None else {"neighbours": [list(row) for row in self.neighbours]}),
+            **({} if self.channel == PERFECT_CHANNEL else {"channel": asdict(self.channel)}),
             **({"masked_agents": sorted(self.masked_agents)} if self.masked_agents else {}),
         }
 
@@ -218,7 +221,9 @@ class PolicyMapping:
             int(description.get("num_ids", 0)),
             None if picture is None else Picture(**picture),
             int(description.get("state_size", 0)),
-            None if neighbours is None else tuple(tuple(map(int, row)) for row in neighbours),
+            None if neighbours is None else as_table(neighbours),
+            ChannelModel.from_description(description.get("channel", {})),
+            None,
             bool(description.get("pauses_absent_agents", False)),
             frozenset(map(str, description.get("masked_agents", ()))),
         )

@@ -31,9 +31,9 @@ from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
-from camac_dra.rllib.modules import is_centralized, is_recurrent
+from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
-from camac_dra.rllib.third_party import is_vectorized
+from camac_dra.rllib.third_party import graph_problem, is_vectorized, portable_path
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.cluster.ray_settings import ensure_ray
@@ -55,6 +55,35 @@ class _Arrays(AlgorithmConfig):
         self.env_runner_cls = ArrayEnvRunner
         self.add_default_connectors_to_learner_pipeline = False
         self.disable_env_checking = True  # the check expects a dict-based environment
+        self.topology_settings: dict[str, Any] = {}
+
+    def topology(
+        self,
+        topology: str | Callable[..., Any],
+        *,
+        topology_options: dict[str, Any] | None = None,
+        max_neighbors: int | None = None,
+        message_loss: float = 0.0,
+        message_delay: float = 0.0,
+    ) -> Self:
+        """Let the agents of your own ``MultiAgentEnv`` hear their neighbours.
+
+        The arguments are the ``environment`` settings of those names. ``topology`` may also be a function
+        ``(env, agent)`` that returns the ids of the agent's neighbours.
+
+        Raises:
+            ConfigurationError: a setting is invalid.
+        """
+        settings = {
+            "topology": portable_path(topology) if callable(topology) else topology,
+            "topology_options": topology_options or {},
+            "max_neighbors": max_neighbors,
+            "message_loss": message_loss,
+            "message_delay": message_delay,
+        }
+        graph_problem(settings)
+        self.topology_settings = settings
+        return self
 
     def multi_agent(self, **settings: Any) -> Self:
         """Set RLlib's options. A set of policies is sorted, so that a seed repeats in another process."""
@@ -77,7 +106,9 @@ class _Arrays(AlgorithmConfig):
     @property
     def model_config(self) -> dict[str, Any]:
         """Return RLlib's model settings, and whether a two-dimensional observation lists entities."""
-        rows = is_vectorized(self.env) or getattr(self.env, "shows_rows", False)
+        rows = (
+            is_vectorized(self.env) or bool(self.topology_settings) or getattr(self.env, "shows_rows", False)
+        )
         return {"shows_rows": rows, **super().model_config}
 
     def get_multi_rl_module_spec(self, *, spaces: Any = None, **kwargs: Any) -> Any:
@@ -104,6 +135,10 @@ class _Arrays(AlgorithmConfig):
 
     def _unsupported_settings(self) -> Iterator[str]:
         yield from unsupported_settings(self)
+        if self.topology_settings and is_vectorized(self.env):
+            yield "topology: is for your own MultiAgentEnv. For a built-in problem, set it in env_config"
+        if self.topology_settings and is_fully_connected(self.rl_module_spec):
+            yield "topology: needs network_spec with the type attention, gnn, communication or your own class"
         runner = self.env_runner_cls
         if not (isinstance(runner, type) and issubclass(runner, ArrayEnvRunner)):
             yield f"env_runner_cls: {type(self).__name__} needs a subclass of ArrayEnvRunner, got {runner!r}"

@@ -54,7 +54,7 @@ from camac_dra.rllib.internals import (
 )
 from camac_dra.rllib.refusals import check_actions, check_module
 from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
-from camac_dra.rllib.third_party import factory_of, is_vectorized
+from camac_dra.rllib.third_party import is_vectorized, vector_environment
 from camac_dra.training.algorithms.learner import moved_steps
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
 from camac_dra.utils.config.validation import warn_once
@@ -181,7 +181,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
     def _make_core(self, settings: dict[str, Any], seed: int) -> VectorMultiAgentEnvironment:
         if is_vectorized(self.config.env):
             return self.config.env.vectorized(settings, self.num_envs, seed)
-        return factory_of(self.config)(self.num_envs, seed)
+        return vector_environment(self.config, self.num_envs, seed)
 
     def get_spaces(self) -> dict[str, Any]:
         """Return the spaces of the environment and of every module."""

@@ -105,7 +105,7 @@ def build_actor(module: TorchRLModule, config: Config, picture: Picture | None =
         warn_once(
             f"model.type: {kind!r} expects one observation row per agent, but the environment returns a "
             "flat vector. Set observation_type to 'graph' in env_config to get a row for each neighbour. In "
-            "your own environment, only `python -m camac_dra.run` supplies neighbours"
+            "your own environment, call topology(...) on a configuration with arrays, such as PPOArrays"
         )
     if picture is None and not has_boards(config.model):
         actor.observation_scaler = make_scaler(actor.input_shape)

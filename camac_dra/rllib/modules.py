@@ -142,6 +142,14 @@ def is_recurrent(spec: Any) -> bool:
     return isinstance(settings, dict) and bool(settings.get(NETWORK, {}).get("recurrent_size"))
 
 
+def is_fully_connected(spec: Any) -> bool:
+    """Return whether ``spec`` is RLlib's default network, or one from `network_spec` that reads no rows."""
+    settings = getattr(spec, "model_config", None)
+    if not isinstance(settings, dict) or NETWORK not in settings:
+        return spec is None or (isinstance(spec, RLModuleSpec) and "ray.rllib" in str(spec.module_class))
+    return settings[NETWORK].get("type", "actor_critic") in FULLY_CONNECTED_TYPES
+
+
 def is_centralized(spec: Any) -> bool:
     """Return whether the spec of one or several RLModules asks for a centralised critic."""
     parts = getattr(spec, "rl_module_specs", None)

@@ -40,7 +40,7 @@ from camac_dra.rllib.modules import (
     SoftActorCriticModule,
 )
 from camac_dra.rllib.running import EpisodeSummary
-from camac_dra.rllib.third_party import factory_of
+from camac_dra.rllib.third_party import MIN_EPISODE_LIMIT, factory_of
 from camac_dra.rllib.wrappers import TrainedEnvironment, inspect_environment
 from camac_dra.utils.config.config_loader import (
     as_yaml,
@@ -58,7 +58,6 @@ from camac_dra.utils.schema.base import SCRIPT
 
 SHARINGS = (SHARED, "by_group", "per_agent")
 MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant
-MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 
 logger = logging.getLogger(__name__)
 
@@ -147,8 +146,9 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     )
     write_checkpoint(path, checkpoint, replace=True)
     _warn_of_new_clipping(algorithm, first.action_space, path)
-    in_script = (config.environment.factory or "").startswith(SCRIPT)
-    for setting in [*unimportable_functions(config), *["environment.factory"] * in_script]:
+    named = ("environment.factory", "environment.topology")
+    in_script = [setting for setting in named if (config.value_at(setting) or "").startswith(SCRIPT)]
+    for setting in [*unimportable_functions(config), *in_script]:
         logger.warning("%s: %s", path, describe_unsaved_code(setting))
 
 
@@ -174,7 +174,9 @@ def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:
     factory = factory_of(algorithm.config)
     check_storable(factory.options[CONFIG], "env_config")  # before validation converts any of it
     longest = algorithm.metrics.peek((ENV_RUNNER_RESULTS, EPISODE_LEN_MAX), default=0)
+    graph = getattr(algorithm.config, "topology_settings", {})
     return {
+        **(graph and {**graph, "topology": str(graph["topology"]), "observation_type": "graph"}),
         "factory": str(factory.path),
         "factory_options": factory.options,
         "max_episode_length": int(max(MIN_EPISODE_LIMIT, longest)),

@@ -25,6 +25,7 @@ from camac_dra.rllib.modules import NetworkSpec
 from camac_dra.rllib.muon import MuonLearner
 from camac_dra.rllib.run_sampling import (
     STEPS_DONE,
+    TEAM,
     EpisodeMeasures,
     ExperienceChecks,
     NumberedEnvironment,
@@ -119,7 +120,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         config.algo_class = with_mixin(LazyLogFolder, config.algo_class)
     environment = NumberedEnvironment if config.env_runner_cls is None else RunEnvironment
     config.environment(
-        environment, env_config={"run": run, STEPS_DONE: steps_done}, disable_env_checking=True
+        environment, env_config={"run": run, STEPS_DONE: steps_done, TEAM: team}, disable_env_checking=True
     )
     config.multi_agent(
         policies=list(team.policies), policy_mapping_fn=lambda agent, *_, **__: policy_by_agent[str(agent)]

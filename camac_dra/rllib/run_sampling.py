@@ -22,6 +22,7 @@ from camac_dra.utils.cluster.work_time import WORK_CLOCK
 from camac_dra.utils.schema import Config
 
 STEPS_DONE = "steps_done"  # key of ``env_config``: the run's environment steps before RLlib was started
+TEAM = "team"  # key of ``env_config``: the run's `PolicyMapping`
 
 
 class RunEnvironment(RLlibEnvironment):
@@ -46,7 +47,7 @@ class RunEnvironment(RLlibEnvironment):
         config: Mapping[str, Any], num_envs: int, seed: int, **options: Any
     ) -> VectorMultiAgentEnvironment:
         """Return the run's vector environment, which may be a third-party one."""
-        env = vector_factory(config["run"])(num_envs, seed, **options)
+        env = vector_factory(config["run"], config.get(TEAM))(num_envs, seed, **options)
         skip_played_instances(env, config.get(STEPS_DONE, 0))
         return env
 

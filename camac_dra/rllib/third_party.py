@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -12,13 +13,17 @@ from gymnasium import spaces
 from ray.rllib.utils.numpy import flatten_inputs_to_1d_tensor
 from ray.rllib.utils.spaces.space_utils import get_base_struct_from_space
 
-from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.foreign.env_context import CONFIG, is_multi_agent_class
+from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
 from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
+from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.rllib.internals import registered_creator
-from camac_dra.utils.config.config_loader import UNIMPORTABLE, ScriptPath, import_path
+from camac_dra.utils.config.config_loader import UNIMPORTABLE, ScriptPath, build_config, import_path
+from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 
+MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
 
 
@@ -35,17 +40,41 @@ def env_creator(env: Any) -> Callable[..., Any] | None:
 
 
 def factory_of(config: Any) -> ForeignFactory:
-    """Return the factory of an RLlib configuration whose environment has an `env_creator`.
-
-    Its path starts with ``__main__`` if other processes cannot import the creator.
-    """
+    """Return the factory of an RLlib configuration whose environment has an `env_creator`."""
     creator = env_creator(config.env)
     assert creator is not None
-    path = import_path(creator)
+    return ForeignFactory(portable_path(creator), {CONFIG: dict(config.env_config)})
+
+
+def portable_path(function: Callable[..., Any]) -> ScriptPath:
+    """Return a function's dotted path, which starts with ``__main__`` if other processes cannot import it."""
+    path = import_path(function)
     if path.startswith(UNIMPORTABLE):
-        name = re.sub(r"\W", "", getattr(creator, "__name__", "creator"))
-        path = _assigned_path(creator) or f"{SCRIPT}{name}"
-    return ForeignFactory(ScriptPath.of(path, creator), {CONFIG: dict(config.env_config)})
+        name = re.sub(r"\W", "", getattr(function, "__name__", "creator"))
+        path = _assigned_path(function) or f"{SCRIPT}{name}"
+    return ScriptPath.of(path, function)
+
+
+def graph_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
+    """Validate the ``topology_settings`` of a configuration with arrays, or raise `ConfigurationError`."""
+    section = {"factory": f"{SCRIPT}env", "max_episode_length": MIN_EPISODE_LIMIT, **settings}
+    return build_config({"environment": section, "model": {"type": "attention"}}).environment
+
+
+def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvironment | TrainingView:
+    """Return the instances of a configuration's ``MultiAgentEnv``, whose agents hear any neighbours."""
+    factory = factory_of(config)
+    if not (settings := config.topology_settings):
+        return factory(num_envs, seed)
+    problem = graph_problem(settings)
+    if problem.has_moving_neighbours:
+        factory = replace(factory, topology=settings["topology"], max_neighbors=problem.max_neighbors)
+    env = factory(num_envs, seed)
+    check_can_hear(env, "topology: the agents")
+    neighbours, channel = communication_graph(problem, env.agent_ids, competitive=False)
+    return TrainingView(
+        env, agent_ids=False, team_reward=False, picture=None, neighbours=neighbours, channel=channel
+    )
 
 
 def _assigned_path(creator: Callable[..., Any]) -> str | None:

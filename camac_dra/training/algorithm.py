@@ -425,14 +425,13 @@ def make_algorithm(
     Raises:
         ConfigurationError: no worker started.
     """
-    factory = vector_factory(config)
     if team is None:
-        team = _probe_team(config, factory)
+        team = _probe_team(config, vector_factory(config))
         initial = initial or load_initial_agents(config, team)
     if config.training.trainer == "own":
         learner = learner_class_for(config)(config, team)
         _load_into(learner, initial)
-        return ArrayAlgorithm(config, factory, learner)
+        return ArrayAlgorithm(config, vector_factory(config, team), learner)
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 

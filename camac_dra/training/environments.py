@@ -33,12 +33,16 @@ _DYNAMICS = "environment.dynamics"
 logger = logging.getLogger(__name__)
 
 
-def vector_factory(config: Config) -> Callable[..., VectorMultiAgentEnvironment]:
+def vector_factory(
+    config: Config, team: PolicyMapping | None = None
+) -> Callable[..., VectorMultiAgentEnvironment]:
     """Return a function ``factory(num_envs, seed)`` that builds the configured vector environment.
 
-    The factory is sent to remote env runners, together with any callable ``reward_fn``.
+    The factory is sent to remote env runners, together with any callable ``reward_fn``. In a third-party
+    environment, the agents keep the communication graph of ``team``.
     """
-    return task_for(config, probe=False).make_env
+    make_env = task_for(config, probe=False).make_env
+    return make_env if config.environment.factory is None else partial(make_env, team=team)  # type: ignore[call-arg]
 
 
 def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
@@ -83,6 +87,7 @@ def check_training_setup(
     _warn_of_other_algorithms_settings(config, learner)
     if team is None:
         warn_unused_settings(configured)
+        _check_directions(config.environment)
     check_requirements(configured, partial(estimate_run, learner, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
@@ -90,7 +95,7 @@ def check_training_setup(
         config = config.with_value("training.num_gpus", 0.0)
 
     def check(variant: Config) -> PolicyMapping:
-        with closing(vector_factory(variant)(1, config.training.seed)) as env:
+        with closing(vector_factory(variant, team)(1, config.training.seed)) as env:
             # Raises if the learner does not support the problem.
             learner(config, team or PolicyMapping.of(env, config.training.policies))
             _check_summed_rewards(configured, learner)
@@ -102,6 +107,14 @@ def check_training_setup(
     trained = check(config)
     _check_evaluation_variants(config, trained, check)
     return trained
+
+
+def _check_directions(problem: EnvironmentConfig) -> None:
+    """Reject one-way links in a built-in problem, whose agents would hear each other in both directions."""
+    if problem.factory is None and problem.topology == "graphml":
+        from camac_dra.environment.graphs import check_two_way  # loads NetworkX
+
+        check_two_way(problem.topology_options.file, problem.agent_ids)
 
 
 def _check_evaluation_variants(

@@ -424,6 +424,7 @@ class TrainingLoop:
             | {"timing/agent_steps_per_second": rate}
             | ({} if waiting is None else {f"timing/{WAITING_SHARE}": waiting})
             | ({} if score is None else {TRAINING_REWARD: score})
+            | self.task.fixed_scalars
             | self._record_breakdown(result)
             | conflict_scalars(result, self._curves.shows),
             counters["env_steps"],

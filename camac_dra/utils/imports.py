@@ -25,6 +25,7 @@ CODE_SETTINGS: dict[str, tuple[str, ...]] = {
         "environment.test_options",
     ),
     "environment.baselines": (),
+    "environment.topology": (),
     "environment.reward_fn": (),
     "environment.mechanism": (),
     "coordination.conflict_resolver": (),

@@ -80,7 +80,7 @@ class Benchmark(Resumable):
         agents = load_policy(self.run(name if name in COMMANDS else "default", seed)[0], trust=True)
         if name == "untrained":
             return with_starting_weights(agents)
-        return WithoutMessages(agents) if name == "no_messages" else agents
+        return WithoutMessages.of(agents) if name == "no_messages" else agents
 
     def checked(self, label: str, schedules: Sequence[Schedule]) -> Result:
         """Return the makespans of schedules for Taillard's shops, from the file that the checker passes."""

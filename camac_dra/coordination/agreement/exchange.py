@@ -76,6 +76,7 @@ class Channel:
             data, including data that another party passed on.
         awaited: (P,) bool, the parties to wait for in the current decision.
         clock: returns the time in seconds.
+        rng: draws this party's injected faults.
     """
 
     def __init__(
@@ -118,7 +119,7 @@ class Channel:
         self._sleep = sleep
         self._retries = retries
         self._faults = faults or MessageFaults()
-        self._rng = np.random.default_rng(
+        self.rng = np.random.default_rng(
             [self._faults.seed, zlib.crc32(f"{topic}/{self.names[self.party]}".encode())]
         )
 
@@ -170,6 +171,10 @@ class Channel:
         ] = True
         return self._without_losses(received)
 
+    def skip(self, parties: np.ndarray) -> None:
+        """Do without the ``parties`` (P,) in this decision. That does not make them count as silent."""
+        self._answered |= parties & self.awaited
+
     def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:
         """Return the latest message of each given party (process), without waiting for a newer one.
 
@@ -209,10 +214,10 @@ class Channel:
         """Sample the delay to inject into a message, in seconds. A dropped message has infinite delay."""
         if self._retries and self._is_dropped():
             return math.inf
-        return float(self._rng.exponential(self._faults.delay)) if self._faults.delay else 0.0
+        return float(self.rng.exponential(self._faults.delay)) if self._faults.delay else 0.0
 
     def _is_dropped(self) -> bool:
-        return bool(self._faults.drop) and self._rng.random() < self._faults.drop
+        return bool(self._faults.drop) and self.rng.random() < self._faults.drop
 
 
 @dataclass(frozen=True, slots=True)
@@ -227,7 +232,7 @@ class CommunicationCost:
     messages: int = 0  # messages received
     message_bytes: int = 0
     residual: float = 0.0  # fraction of the parties whose current demand is unknown; 0 at full agreement
-    learned_messages: int = 0  # messages sent, counted once per listening agent
+    learned_messages: int = 0  # messages between processes, counted once per listener
     learned_bytes: int = 0
     missed_messages: int = 0  # learned messages that were late or lost
 

@@ -27,7 +27,7 @@ from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.market import capacity_per_served_unit, price_at
-from camac_dra.environment.observations.neighbourhood import edge_delays
+from camac_dra.environment.mailbox import Links, draw_losses, edge_delays
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
@@ -68,7 +68,11 @@ class AgentHost(Host):
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
-        self._open_exchange(self._decider)
+        width = environment.max_neighbors if self._decider.audience == "neighbours" else 0
+        self._senders, weight = topology.neighbor_arrays(width)  # (N, M)
+        self._open_exchange(
+            self._decider, edge_delays(weight, environment.message_delay), environment.message_loss
+        )
         self._negotiator: Negotiator | None = None
         if coordination.protocol in ("distributed_consensus", "gossip"):
             self._negotiator = Negotiator(
@@ -91,9 +95,13 @@ class AgentHost(Host):
         """Wait at most ``seconds`` for a learning update to finish; return the agents' learning progress."""
         return None if self._learner is None else self._learner.finish(seconds)
 
-    def _neighbours(self) -> tuple[np.ndarray, np.ndarray]:
-        index, weight = self._topology.neighbor_arrays(self._environment.max_neighbors)
-        return index, edge_delays(weight, self._environment.message_delay)
+    def _links(self, inputs: DecisionInputs) -> Links:
+        step, agents = inputs.state.step, self.agent_indices
+        lost = None
+        if loss := self._environment.message_loss:
+            lost = draw_losses(self._faults.seed, step, self._senders.shape, loss)[None, agents]
+        present = np.ones((1, len(agents)), bool)  # as in the simulation, absent agents are still heard
+        return Links(self._senders[None, agents], present, np.array([step - inputs.episode_start]), lost)
 
     def _begin_episode(self) -> None:
         """Reset the hidden state and the negotiated price."""

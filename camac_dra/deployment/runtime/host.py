@@ -24,6 +24,7 @@ from camac_dra.deployment.runtime.broadcast_exchange import BROADCASTS, Broadcas
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.failures import Failure, add_failure
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
+from camac_dra.environment.mailbox import Links
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Decider, Heard, Prepared, sums_messages
 from camac_dra.training.online_learning import LearnerState, OnlineSettings
@@ -71,6 +72,7 @@ class Host(ABC):
         self._bus = bus
         bus.register(self._mailbox)
         self._episode_start = 0
+        self._faults = spec.faults or MessageFaults()
         self._make_channel = partial(Channel, spec.agents, spec.mailboxes, bus=bus, faults=spec.faults)
         self._exchange: MessageExchange | BroadcastExchange | None = None
         self._failures: dict[str, Failure] = {}  # in this decision
@@ -93,22 +95,26 @@ class Host(ABC):
     def _answer(self, inputs: DecisionInputs, started: float) -> AgentAnswer:
         """Make a decision that has ``started`` at this monotonic time."""
 
-    @abstractmethod
-    def _neighbours(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return all agents' neighbours (N, M), padded with -1, and their messages' delays in steps."""
+    def _links(self, inputs: DecisionInputs) -> Links:
+        """Return the links to this process's agents in a decision. Only agents with neighbours need it."""
+        raise NotImplementedError
 
     def _begin_episode(self) -> None:
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()
 
-    def _open_exchange(self, decider: Decider) -> None:
+    def _open_exchange(self, decider: Decider, delay: np.ndarray, loss: float) -> None:
+        """Prepare for the decider's messages. Links to neighbours have a ``delay`` (N, M) and a ``loss``."""
         if decider.audience == "neighbours":
-            self._exchange = MessageExchange(self._make_channel(topic=MESSAGES), *self._neighbours())
-        elif sums_messages(decider):  # an auction does not wait for lost notes
-            channel = self._make_channel(topic=BROADCASTS, retries=False)
-            self._exchange = BroadcastExchange(channel, self._num_resources)
+            # Injected faults raise the loss between processes to ``drop``, for each link on its own.
+            drop = (self._faults.drop - loss) / (1.0 - loss) if self._faults.drop > loss else 0.0
+            channel = self._make_channel(topic=MESSAGES, faults=self._faults.model_copy(update={"drop": 0.0}))
+            self._exchange = MessageExchange(channel, delay, drop)
         elif decider.audience == "everyone":
-            self._exchange = BroadcastExchange(self._make_channel(topic=BROADCASTS))
+            channel = self._make_channel(topic=BROADCASTS, retries=False)
+            self._exchange = BroadcastExchange(
+                channel, self._num_resources if sums_messages(decider) else None
+            )
 
     def _exchange_messages(
         self, prepared: Prepared, inputs: DecisionInputs, started: float
@@ -117,7 +123,10 @@ class Host(ABC):
         if self._exchange is None:
             return None, CommunicationCost()
         assert prepared.message is not None
-        return self._exchange.run(prepared.message, inputs, started + _MESSAGE_TIME_SHARE * inputs.seconds)
+        deadline = started + _MESSAGE_TIME_SHARE * inputs.seconds
+        if isinstance(self._exchange, MessageExchange):
+            return self._exchange.run(prepared.message, inputs, deadline, self._links(inputs))
+        return self._exchange.run(prepared.message, inputs, deadline)
 
 
 @ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would store 100,000 task events

@@ -130,6 +130,11 @@ class DecisionLoop(ABC, Generic[SummaryType]):
             specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
         # The queues carry batches of a user's messages, which may hold only one message each.
         self._start(specs, coordination.max_queue_size * len(agents) + _SPARE_BATCHES, say)
+        loss = environment.message_loss
+        if 0.0 < options.chaos.drop <= loss and getattr(policy, "audience", None) == "neighbours":
+            _log.warning(
+                "--chaos.drop: loses no more learned messages than environment.message_loss, %g", loss
+            )
         self.fleet.on_answer = self._on_answer
         self._started = time.monotonic()
         self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)

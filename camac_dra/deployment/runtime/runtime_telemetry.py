@@ -27,7 +27,7 @@ class RuntimeSummary:
     longest_step: float  # from one decision to the next, including the plant's own time
     fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
     late_decisions: int  # decisions in which an answer came too late
-    learned_messages: float  # per decision, counted once per receiving agent
+    learned_messages: float  # between processes per decision, counted once per receiver
     learned_bytes: float  # per decision
     missed_messages: float  # learned messages per decision that did not arrive in time
     deaths: int

@@ -93,6 +93,16 @@ class ThirdPartyEnvironment(ABC):
         return frozenset()
 
     @property
+    def named_neighbours(self) -> np.ndarray | None:
+        """The indices (B, N, M) of the agents that each hears next, padded with -1; None if none are read."""
+        return None
+
+    @property
+    @abstractmethod
+    def clock(self) -> np.ndarray:
+        """The seed of each running episode, and its number of steps so far: (B, 2) int."""
+
+    @property
     def states(self) -> np.ndarray | None:
         """The global state of each environment, (B, S) float32; None if ``state_size`` is 0."""
         return None
@@ -183,6 +193,12 @@ def group_of(agent_id: str) -> str:
 def group_label(agent_id: str) -> str:
     """Return the name of an agent's group, which is `NUMBERED` if the agent's own name is a number."""
     return group_of(agent_id) or NUMBERED
+
+
+def side_labels(agent_ids: Sequence[str]) -> list[str]:
+    """Return each agent's side in a competitive game: its group or, with only one group, itself."""
+    groups = list(map(group_label, agent_ids))
+    return groups if len(set(groups)) > 1 else list(agent_ids)
 
 
 def draw_seed(rng: np.random.Generator) -> int:

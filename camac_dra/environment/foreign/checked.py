@@ -34,6 +34,7 @@ from camac_dra.environment.foreign.mask_sources import (
     as_mask,
     mask_entries,
 )
+from camac_dra.environment.foreign.named_neighbours import NeighbourReader, NeighbourSource
 from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
@@ -164,9 +165,12 @@ class CheckedEnvironment:
         rows: (N, *observation_shape), each agent's latest observation in the common space.
         masks: (N, A) bool, each agent's action mask; None for continuous actions.
         masked_agents: names of the agents for which the environment has ever given a mask.
+        neighbours: (N, M), the latest result of `NeighbourReader.read`; None without a source of neighbours.
     """
 
-    def __init__(self, env: Any, spaces: CommonSpaces, max_steps: int | None) -> None:
+    def __init__(
+        self, env: Any, spaces: CommonSpaces, max_steps: int | None, source: NeighbourSource | None = None
+    ) -> None:
         remove_redundant_wrappers(env)
         self.env = env
         self.present: list[Hashable] = []
@@ -182,6 +186,8 @@ class CheckedEnvironment:
         self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), spaces.observation.dtype)
         self.masks = None if spaces.masks is None else spaces.masks.copy()
         self.masked_agents: set[Hashable] = set()
+        self._reader = None if source is None else NeighbourReader(source, env, spaces.names)
+        self.neighbours = None if self._reader is None else self._reader.read({}, [], [])
         layers = [env, env.env if isinstance(env, GymnasiumEnvironment) else getattr(env, "aec_env", None)]
         while isinstance(layers[-1], gymnasium.Wrapper):  # which does not pass on attributes
             layers.append(layers[-1].env)
@@ -417,6 +423,8 @@ class CheckedEnvironment:
         if not may_be_plain or self._common_masks() or not self._copy_observations():
             self._convert_observations(acting, cut)
         self._observed = acting + cut + self.present
+        if self._reader is not None:
+            self.neighbours = self._reader.read(self.infos, acting, cut)
 
     def _copy_observations(self) -> bool:
         """Store the observations and return True if every agent has one in the common format, and no mask."""

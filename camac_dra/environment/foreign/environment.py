@@ -143,6 +143,16 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         return np.array([[name in copy.returning for name in self._names] for copy in self.copies])
 
     @property
+    def named_neighbours(self) -> np.ndarray | None:
+        """The indices (B, N, M) of the agents that each hears next, padded with -1; None if none are read."""
+        return None if self._pool.recipe.neighbours is None else np.array([c.neighbours for c in self.copies])
+
+    @property
+    def clock(self) -> np.ndarray:
+        """The seed of each running episode, and its number of steps so far: (B, 2) int."""
+        return np.array([(copy.seed or 0, copy.steps) for copy in self.copies])
+
+    @property
     def states(self) -> np.ndarray | None:
         """The global state of each environment, (B, S) float32; None if ``state_size`` is 0."""
         if self._state_reader is None:
@@ -239,6 +249,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         done = np.zeros(self.num_envs, bool)  # (B,)
         final = []
         masks = []
+        neighbours = []
         states = []
         episodes = []
         restarted = []
@@ -258,6 +269,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             final.append(env.rows.copy())
             if env.masks is not None:
                 masks.append(env.masks.copy())
+            if env.neighbours is not None:
+                neighbours.append(env.neighbours)
             if self._state_reader is not None:
                 terminal = terminated[env_index, active[env_index]].all()  # then state() may no longer work
                 states.append(
@@ -280,6 +293,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             done=done,
             final_observations=np.stack(final) if final else None,
             final_masks=np.stack(masks) if masks else None,
+            final_neighbours=np.stack(neighbours) if neighbours else None,
             final_states=np.stack(states) if states else None,
             episodes=episodes,
             truncated_agents=truncated_agents,

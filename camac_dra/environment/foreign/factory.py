@@ -28,6 +28,7 @@ from camac_dra.environment.foreign.env_context import (
 )
 from camac_dra.environment.foreign.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.instance import Recipe
+from camac_dra.environment.foreign.named_neighbours import NeighbourSource
 from camac_dra.environment.foreign.placements import (
     CHECKS,
     KEPT_FOR_SPACES,
@@ -43,6 +44,7 @@ from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
+from camac_dra.utils.schema.topology import SIMULATOR
 from camac_dra.utils.upload.local_files import with_local_paths
 
 # The optional libraries of environments: the requirement to install, by the module that is missing.
@@ -82,6 +84,9 @@ class ForeignFactory:
     _: KW_ONLY
     metrics: Mapping[str, str] = field(default_factory=dict)
     process_timeout: float | None = None  # seconds per call, with a process for each instance
+    topology: str | None = None  # `SIMULATOR` or a function's dotted path, if neighbours are to be read
+    max_neighbors: int | None = None
+    agent_order: Sequence[str] = ()  # see `Recipe`
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -101,6 +106,9 @@ class ForeignFactory:
             config.max_episode_length,
             metrics=config.metrics,
             process_timeout=config.process_timeout if config.own_process else None,
+            topology=config.topology if config.has_moving_neighbours else None,
+            max_neighbors=config.max_neighbors,
+            agent_order=tuple(config.agent_names or ()),
         )
 
     def __call__(
@@ -136,6 +144,8 @@ class ForeignFactory:
                 raise ConfigurationError(
                     "environment.own_process must be false, since one instance simulates all environments"
                 )
+            if self.topology is not None:
+                raise ConfigurationError("environment.topology must be a fixed graph in a batched simulator")
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
             batch = self.make(num_envs=num_envs)
@@ -166,7 +176,10 @@ class ForeignFactory:
         placements = placements or [Placement()]
         for_spaces = KEPT_FOR_SPACES if capacity else placements[first % len(placements)]
         create = partial(factory._make_instance, placements, for_spaces)
-        recipe = Recipe(self.path, create, self.max_episode_length, isolated)
+        recipe = Recipe(self.path, create, self.max_episode_length, isolated, agent_order=self.agent_order)
+        if (path := self.topology) is not None:
+            function = None if path == SIMULATOR else import_callable(path, "environment.topology")
+            recipe.neighbours = NeighbourSource(function, self.max_neighbors)
         recipe.has_reserved_indices = placements[0].vector_index in RESERVED and self.takes_indices
         return InstancePool(recipe, self.process_timeout, capacity)
 
@@ -189,7 +202,8 @@ class ForeignFactory:
     def key(self) -> Hashable:
         """A hashable identity, under which facts about the environment can be cached."""
         source = self.path if re.fullmatch(GYMNASIUM_ID, self.path) else self._load()
-        return source, repr(plain(self.options)), self.max_episode_length, self.process_timeout
+        agents = self.topology, self.max_neighbors, self.agent_order
+        return source, repr(plain(self.options)), self.max_episode_length, self.process_timeout, agents
 
     @property
     def batched(self) -> bool:

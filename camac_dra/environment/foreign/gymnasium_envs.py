@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any
 
@@ -284,11 +285,27 @@ class DictEnvironment(GymnasiumEnvironment):
 
 
 def dict_keys(env: Any) -> list[Hashable]:
-    """Return the keys of an environment's two spaces if they are Dicts with the same keys, or else none."""
+    """Return the keys of an environment's two spaces if they are Dicts with the same keys, or else none.
+
+    Gymnasium sorts the keys as text, so the order is that of the environment's own list, if it has one.
+    """
     observations, actions = (getattr(env, name, None) for name in ("observation_space", "action_space"))
-    if not all(isinstance(space, spaces.Dict | dict) for space in (observations, actions)):
+    if not isinstance(observations, spaces.Dict | dict) or not isinstance(actions, spaces.Dict | dict):
         return []
-    return list(actions) if set(actions) == set(observations) else []  # type: ignore[arg-type]
+    keys: list[Any] = list(actions)
+    if set(keys) != set(observations):
+        return []
+    for name in ("possible_agents", "agents"):
+        listed = getattr(getattr(env, "unwrapped", env), name, None)
+        if isinstance(listed, list | tuple) and sorted(map(repr, listed)) == sorted(map(repr, keys)):
+            return list(listed)
+    return sorted(keys, key=_numbers_in_order) if keys == sorted(keys, key=str) else keys
+
+
+def _numbers_in_order(name: Hashable) -> list[Any]:
+    """Return a sorting key that puts ``cell_2`` before ``cell_10``."""
+    parts = re.split(r"(\d+)", str(name))
+    return [(int(part), part) if index % 2 else part for index, part in enumerate(parts)]
 
 
 def _rllib_agents(env: Any) -> list[Hashable]:
@@ -297,7 +314,7 @@ def _rllib_agents(env: Any) -> list[Hashable]:
     names = list(core.possible_agents or core.agents)
     unordered = set(getattr(core, "_agent_ids", ()))
     if unordered.issuperset(names):  # RLlib has listed them in the order of this set
-        names = sorted(unordered, key=lambda name: (len(str(name)), str(name)))
+        names = sorted(unordered, key=_numbers_in_order)
     names = list(dict.fromkeys([*names, *(core.action_spaces or dict_keys(core))]))
     if not names:
         raise ConfigurationError(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field
 from typing import Any, ClassVar
@@ -22,6 +22,7 @@ from camac_dra.environment.foreign.checked import (
 )
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.gymnasium_envs import OLD_GYM, DictEnvironment
+from camac_dra.environment.foreign.named_neighbours import NeighbourSource
 from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.seeding import preserved, seeded_process, shared_generators
 from camac_dra.environment.foreign.spaces import CommonSpaces
@@ -44,6 +45,8 @@ class Recipe:
         spaces: those of the first instance, once it exists.
         generators: those that all instances in this process share, once one exists.
         has_reserved_indices: whether the instances can read a ``vector_index`` from `RESERVED`.
+        neighbours: the source of the agents' neighbours in each step, if they move.
+        agent_order: the ids in the order of a stored run, which replaces that of ``possible_agents``.
     """
 
     name: str
@@ -53,6 +56,8 @@ class Recipe:
     spaces: CommonSpaces | None = None
     generators: list[Any] | None = field(default=None, repr=False)
     has_reserved_indices: bool = False
+    neighbours: NeighbourSource | None = None
+    agent_order: Sequence[str] = ()
 
     def randomness(self, seed: int | None, step: int) -> AbstractContextManager[None]:
         """Return the context for a step of the episode with ``seed``; step -1 is the construction."""
@@ -92,8 +97,8 @@ class Instance(CheckedEnvironment):
             except ConfigurationError as error:
                 self._add_advice(error, any(other._recipe is recipe for other in Instance._open))
                 raise
-            self.spaces = recipe.spaces or _read_spaces(env)
-            super().__init__(env, self.spaces, recipe.max_steps)
+            self.spaces = recipe.spaces or _read_spaces(env, recipe.agent_order)
+            super().__init__(env, self.spaces, recipe.max_steps, recipe.neighbours)
             for _ in range(earlier_resets):
                 super().reset(seed or 0)
         env_class = type(getattr(env, "unwrapped", env))
@@ -199,8 +204,11 @@ def preserved_shared_generators() -> Iterator[None]:
         yield
 
 
-def _read_spaces(env: Any) -> CommonSpaces:
+def _read_spaces(env: Any, order: Sequence[str]) -> CommonSpaces:
     names = possible_agents(env)
+    by_id = {str(name): name for name in names}
+    if by_id.keys() == set(order):
+        names = [by_id[agent] for agent in order]
     observations, actions = list(map(env.observation_space, names)), list(map(env.action_space, names))
     if any(type(space).__module__.startswith("gym.") for space in observations + actions):
         raise ConfigurationError(f"the spaces must come from gymnasium.spaces, not gym.spaces. {OLD_GYM}")

@@ -1,53 +1,114 @@
-"""Gives the agents of a third-party environment ``graph`` observations: their own and their neighbours'.
+"""The communication graph of a third-party environment, as its settings describe it.
 
-Axes: B parallel environments, N agents, M neighbours, F features.
+Axes: N agents, M neighbours.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 
+from camac_dra.environment.foreign.base import ThirdPartyEnvironment, side_labels
+from camac_dra.environment.foreign.pictures import Picture
+from camac_dra.environment.mailbox import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import TopologyError
+from camac_dra.utils.errors import ConfigurationError, TopologyError
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.topology import num_slots
 
-Neighbours = tuple[tuple[int, ...], ...]  # (N, M) agents' indices in ascending order, padded with -1
+Table = tuple[tuple[int, ...], ...]  # (N, M)
+Neighbours = Table  # agents' indices, padded with -1
 
 
-def neighbour_table(problem: EnvironmentConfig, agent_ids: Sequence[str]) -> Neighbours:
-    """Return each agent's neighbours according to the topology settings.
+@dataclass(frozen=True)
+class ChannelModel:
+    """The properties of the links to the `Neighbours`."""
 
-    Numbers in edges and GraphML files are indices, unless an agent's id is a number. Weights only decide
-    which neighbours are nearest.
+    moving: bool = False  # the simulator names the neighbours in each step, so their table is all padding
+    competitive: bool = False  # a fully connected topology links only the agents of one side
+    loss: float = 0.0  # probability per message
+    delays: Table | None = None  # in steps; None if all messages arrive at once
+
+    @classmethod
+    def from_description(cls, description: Mapping[str, Any]) -> ChannelModel:
+        """Rebuild a model from the result of ``asdict``."""
+        delays = description.get("delays")
+        return cls(**{**description, "delays": None if delays is None else as_table(delays)})
+
+
+PERFECT_CHANNEL = ChannelModel()  # to fixed neighbours
+
+
+def as_table(rows: Any) -> Table:
+    """Return a matrix of integers as nested tuples."""
+    return tuple(map(tuple, np.asarray(rows, int).tolist()))
+
+
+def check_can_hear(env: ThirdPartyEnvironment, subject: str) -> None:
+    """Raise `ConfigurationError`, beginning with ``subject``, if the agents cannot have neighbours."""
+    space = env.single_observation_space
+    if env.turn_based or Picture.of(space) is not None:
+        why = "only one player is present at a time" if env.turn_based else f"{space.shape} is a picture"
+        raise ConfigurationError(
+            f"{subject} cannot read the observations of neighbours here, because {why}. Use actor_critic"
+        )
+
+
+def communication_graph(
+    problem: EnvironmentConfig, agent_ids: Sequence[str], competitive: bool, kept: Neighbours | None = None
+) -> tuple[Neighbours, ChannelModel]:
+    """Return each agent's neighbours, and the properties of their links.
+
+    Numbers in edges and GraphML files are indices, unless an agent's id is a number. Weights decide which
+    neighbours are nearest, and scale any ``message_delay``. A ``kept`` graph replaces that of the settings.
 
     Raises:
         TopologyError: the settings do not match the agents.
     """
+    if kept is not None and not problem.message_delay:  # so a graph's file is not needed
+        return kept, ChannelModel(problem.has_moving_neighbours, competitive, problem.message_loss)
+    if problem.has_moving_neighbours:
+        index = np.full((len(agent_ids), num_slots(len(agent_ids), problem.max_neighbors)), -1)
+        weight = np.ones(index.shape)
+    else:
+        index, weight = _nearest_neighbours(problem, agent_ids, competitive)
+    if kept is not None and kept != as_table(index):
+        index, weight = np.array(kept, int), np.ones(np.shape(kept))
+    delays = edge_delays(weight, problem.message_delay).clip(max=problem.max_episode_length + 1)
+    return as_table(index), ChannelModel(
+        problem.has_moving_neighbours,
+        competitive,
+        problem.message_loss,
+        as_table(delays) if problem.message_delay else None,
+    )
+
+
+def _nearest_neighbours(
+    problem: EnvironmentConfig, agent_ids: Sequence[str], competitive: bool
+) -> tuple[np.ndarray, np.ndarray]:
     by_index = not any(agent.removeprefix("-").isdecimal() for agent in agent_ids)
+    sides = side_labels(agent_ids) if competitive and problem.topology == "fully_connected" else None
     try:
-        topology = Topology.generate(problem.topology, agent_ids, problem.topology_options, by_index=by_index)
+        topology = Topology.generate(
+            problem.topology,
+            agent_ids,
+            problem.topology_options,
+            by_index=by_index,
+            one_way=True,
+            sides=sides,
+        )
     except TopologyError as error:
         raise TopologyError(f"environment.topology_options: {error}") from error
     max_degree = int(topology.degrees.max())
-    if not max_degree and len(agent_ids) > 1:
+    if sides is not None:
+        warn_once(
+            "environment.topology: the game is competitive, so agents hear only those of their own side. To "
+            "link opponents, choose another topology, such as edges"
+        )
+    elif not max_degree and len(agent_ids) > 1:
         warn_once("environment.topology_options: the topology has no edge, so no agent has a neighbour")
-    index, _ = topology.neighbor_arrays(min(max_degree, problem.max_neighbors or max_degree))
-    return tuple(map(tuple, index.tolist()))
-
-
-def graph_rows(features: np.ndarray, neighbours: Neighbours, present: np.ndarray | None) -> np.ndarray:
-    """Arrange features (B, N, F) as rows (B, N, 1 + M, F + 1): the agent's own, then its neighbours'.
-
-    The last column is 1. Padding, and the rows of neighbours that are not ``present`` (B, N), are all zero.
-    """
-    num_envs, num_agents, size = features.shape
-    sent = np.zeros((num_envs, num_agents + 1, size + 1), np.float32)  # index -1 selects the last, empty row
-    sent[:, :-1, :-1] = features
-    sent[:, :-1, -1] = 1.0
-    own = sent[:, :-1, None].copy()
-    if present is not None:
-        sent[:, :-1][~present] = 0.0
-    return np.concatenate([own, sent[:, np.array(neighbours, int)]], axis=2)
+    return topology.neighbor_arrays(min(max_degree, problem.max_neighbors or max_degree))

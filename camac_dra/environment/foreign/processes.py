@@ -134,6 +134,7 @@ class ProcessInstance:
     infos: Mapping[Hashable, Any]  # their numbers, strings and arrays
     rows: np.ndarray
     masks: np.ndarray | None
+    neighbours: np.ndarray | None
     reward: float
 
     def __init__(

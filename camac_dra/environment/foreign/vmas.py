@@ -87,6 +87,11 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         masks = self.spaces.masks
         return None if masks is None else np.tile(masks, (self.num_envs, 1, 1))
 
+    @property
+    def clock(self) -> np.ndarray:
+        """A seed for each world's episode, and the number of steps so far: (B, 2) int."""
+        return np.array([(max(self._seed, 0) + world, self._steps) for world in range(self.num_envs)])
+
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Reset all worlds and return `observations`."""
         if seed is not None:

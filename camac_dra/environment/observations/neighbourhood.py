@@ -8,32 +8,18 @@ from __future__ import annotations
 import numpy as np
 import scipy
 
+from camac_dra.environment.mailbox import NEVER, Mailbox, edge_delays
 from camac_dra.environment.topology import Topology
 
-NEVER = 10**9  # steps
 _LISTED_AGENTS = 32  # for complete graphs up to this size, a product beats summing by weight class
 _MAX_DENSE_AGENTS = 200  # total agents over all environments, up to which a dense matrix is used
 
 
-def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
-    """Return the number of steps that a message takes to cross each edge.
-
-    This is the edge's ``weight`` times ``delay``, rounded up. An edge whose weight exceeds 1 always takes at
-    least one step, even if ``delay`` is 0.
-    """
-    return np.clip(np.ceil(weight * delay - 1e-9), weight > 1.0, NEVER).astype(np.int64)
-
-
-class Mailbox:
-    """Holds the latest message (a row of features) that each agent received from each neighbour.
-
-    Messages arrive with a delay. If a message is lost, the receiver keeps the previous message. The stored
-    row is zero until the neighbour's first message of the episode arrives.
+class TopologyMailbox:
+    """A `Mailbox` whose links and delays are those of a `Topology`, for episodes that all begin together.
 
     Attributes:
-        index: (N, M) the neighbours' indices, padded with 0.
-        known: (N, M) bool, False for padding.
-        heard: (B, N, M) bool, whether any row from this neighbour has arrived in this episode.
+        index: (N, M) the neighbours' indices, padded with -1.
     """
 
     def __init__(
@@ -46,106 +32,43 @@ class Mailbox:
         max_neighbors: int | None = None,
         episode_length: int = NEVER,
     ) -> None:
-        """Set up a mailbox for messages of ``width`` numbers.
+        """Set up a mailbox for messages of ``width`` numbers, with the `edge_delays` of ``delay``.
 
-        A message's delay in steps is ``delay`` times the weight of its edge, rounded up. Messages that would
-        take longer than an episode to arrive are not stored.
+        Messages that would take longer than an episode to arrive are not stored.
         """
-        self.loss = loss
+        self._loss = loss
         self._topology = topology
         self._per_unit = delay
         self._max_neighbors = max_neighbors
         self._episode_length = episode_length
-        self._rows_sent = (num_envs, len(topology.agents), width)
-        self._read_topology()
-        self.begin()
+        self._steps = np.zeros(num_envs, int)
+        self._mailbox = Mailbox((num_envs, len(topology.agents), width))
+        self.connect()
 
     @property
-    def immediate(self) -> bool:
-        """Whether every message arrives in the step in which it was sent."""
-        return len(self._sent) == 1 and self.loss == 0.0
+    def heard(self) -> np.ndarray:
+        """A mask (B, N, M) of the neighbours from which any row has arrived in this episode."""
+        return self._mailbox.heard
 
     def begin(self) -> None:
         """Discard all stored messages at the start of new episodes."""
-        self._clock = 0
-        self._first = 0  # time of the oldest row that is kept
-        self._sent = np.zeros((self._depth, *self._rows_sent))  # (D, B, N, F) ring buffer of sent rows
-        self._rows, self.heard = self._empty_rows()
+        self._steps[:] = 0
+        self._mailbox.clear()
 
     def connect(self) -> None:
-        """Update the neighbours after a change in the topology.
-
-        Each agent keeps the messages from agents that are still its neighbours.
-
-        A new edge behaves as if it had always existed. For example, a new edge with a delay of 3 steps at
-        once delivers the message that the neighbour sent 3 steps ago. Only recent messages are stored, so the
-        edge delivers nothing if that message has already been discarded.
-        """
-        rows = self._rows
-        heard = self.heard
-        pairs, cells = self._pairs()
-        self._read_topology()
-        self._rows, self.heard = self._empty_rows()
-        pairs_now, cells_now = self._pairs()
-        _, old, new = np.intersect1d(pairs, pairs_now, assume_unique=True, return_indices=True)
-        agent, before = cells[:, old]
-        _, now = cells_now[:, new]
-        self._rows[:, agent, now] = rows[:, agent, before]
-        self.heard[:, agent, now] = heard[:, agent, before]
-        kept = self._sent
-        depth = self._depth
-        if depth > len(kept):
-            self._first = max(self._first, self._clock - len(kept))
-            times = np.arange(self._first, self._clock)
-            self._sent = np.zeros((depth, *self._rows_sent))
-            self._sent[times % depth] = kept[times % len(kept)]
+        """Read the neighbours and their delays from the topology, as is needed after each change."""
+        self.index, weight = self._topology.neighbor_arrays(self._max_neighbors)  # (N, M), (N, M)
+        self._delay = edge_delays(weight, self._per_unit)
+        self._mailbox.deepen(min(int(self._delay.max(initial=0)), self._episode_length))
+        self._mailbox.connect(np.broadcast_to(self.index, (len(self._steps), *self.index.shape)))
 
     def exchange(self, rows: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         """Send each agent's row (B, N, F) to its neighbours; return the latest received rows (B, N, M, F)."""
-        time = self._clock
-        self._clock = self._clock + 1
-        if self.immediate:
-            self._sent = rows[None]
-            self._rows = rows[:, self.index] * self.known[..., None]
-            self.heard = np.broadcast_to(self.known, self._rows.shape[:3])
-            return self._rows
-        depth = len(self._sent)
-        self._sent[time % depth] = rows
-        slot = (time - self._delay) % depth  # (N, M)
-        env_index = np.arange(len(rows))[:, None, None]
-        arriving = self._sent[slot[None], env_index, self.index[None]]  # (B, N, M, F)
-        arrived = self.known & (time - self._delay >= self._first)  # (N, M)
-        now = np.broadcast_to(arrived, self.heard.shape)
-        if self.loss > 0.0:
-            now = now & (rng.random(now.shape) >= self.loss)
-        self._rows = np.where(now[..., None], arriving, self._rows)
-        self.heard = self.heard | now
-        return self._rows
-
-    def _read_topology(self) -> None:
-        """Read the neighbours and their delays from the topology."""
-        index, weight = self._topology.neighbor_arrays(self._max_neighbors)  # (N, M), (N, M)
-        self.index = np.maximum(index, 0)
-        self.known = index >= 0
-        self._delay = edge_delays(weight, self._per_unit)  # (N, M)
-        self._depth = min(int(self._delay.max(initial=0)), self._episode_length) + 1
-
-    def _empty_rows(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return the contents of an empty mailbox: all-zero messages and an all-False `heard` mask.
-
-        The shapes are (B, N, M, F) and (B, N, M).
-        """
-        num_envs, _, width = self._rows_sent
-        return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
-
-    def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return an integer ID for each (agent, neighbour) pair, and that pair's position in `index`.
-
-        A pair keeps its ID when the topology changes, but its position (row and column) may change. E
-        undirected edges give 2 * E pairs, so the IDs are (2 * E,) and the positions are (2, 2 * E).
-        """
-        agent, column = np.nonzero(self.known)
-        return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
+        lost = rng.random(self._mailbox.senders.shape) < self._loss if self._loss else None
+        self._mailbox.send(self._steps, rows)
+        received = self._mailbox.receive(self._steps, self._delay, lost)
+        self._steps += 1
+        return received
 
 
 class NeighbourDemand:
@@ -173,7 +96,7 @@ class NeighbourDemand:
         self._topology = topology
         self._mailbox = None
         if loss > 0.0 or delay > 0.0:
-            self._mailbox = Mailbox(
+            self._mailbox = TopologyMailbox(
                 topology, num_envs, num_resources, delay, loss, episode_length=episode_length
             )
         self._list_pairs()
@@ -214,7 +137,7 @@ class NeighbourDemand:
         if self._mailbox is not None:
             theirs = weights[:, self._mailbox.index]  # (B, N, M)
             own = weights[..., None]
-            known = self._mailbox.known
+            known = self._mailbox.index >= 0
             masks = [(theirs > own) & known, (theirs == own) & known, (theirs < own) & known]
             self._masks = np.stack(masks, axis=2).astype(float)  # (B, N, 3, M)
         elif self._pairs is not None:

@@ -36,7 +36,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within, slacks
 from camac_dra.environment.allocation.market import capacity_per_served_unit
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand
+from camac_dra.environment.observations.neighbourhood import NeighbourDemand, TopologyMailbox
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ConfigurationError, TopologyError
@@ -307,7 +307,7 @@ class GraphObserver:
     M stays fixed when the topology changes. An agent with more than M neighbours sees only the M nearest.
     """
 
-    def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology, observes_all: bool) -> None:
+    def __init__(self, own: OwnRow, mailbox: TopologyMailbox, topology: Topology, observes_all: bool) -> None:
         """Set up observations that include the neighbours' messages, which arrive in ``mailbox``."""
         self._own = own
         self._mailbox = mailbox
@@ -451,7 +451,7 @@ def make_observer(
     length = config.max_episode_length
     if config.observation_type == "graph":
         max_neighbors = config.max_neighbors or int(topology.degrees.max())
-        mailbox = Mailbox(topology, num_envs, own.size, delay, loss, max_neighbors, length)
+        mailbox = TopologyMailbox(topology, num_envs, own.size, delay, loss, max_neighbors, length)
         return GraphObserver(own, mailbox, topology, observes_all=config.max_neighbors is None)
     demand = NeighbourDemand(topology, num_envs, config.num_resources, delay, loss, length)
     return PartialObserver(own, demand, constraints.fair_share, topology, config.observation_size)

@@ -23,6 +23,7 @@ from camac_dra.models.export.graph import (
     PolicyGraph,
     parts_of,
 )
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import CapabilityError
 
 Arrays = Mapping[str, np.ndarray]
@@ -83,9 +84,9 @@ class _Reference(JointPolicy):
         state = self.hidden_state(1)[0, agent]
         if STATE in row:
             state.copy_(torch.tensor(row[STATE]))
-        action = self.act(
-            observation, graph.team.agent_ids[agent], mask, neighbours=_neighbours(graph, agent, row)
-        )
+        senders = _senders(graph.team, agent)
+        heard = _neighbours(graph, senders, row)
+        action = self.act(observation, graph.team.agent_ids[agent], mask, neighbours=heard, senders=senders)
         arrays = zip(graph.action_outputs, leaf_values(graph.action_space, action), strict=True)
         return {**dict(arrays), NEXT_STATE: state.numpy().copy(), SCORES: self._scores}
 
@@ -94,15 +95,23 @@ class _Reference(JointPolicy):
         return super().choose(self._exported_scores[None, None], *arguments, **options)
 
 
-def _neighbours(graph: PolicyGraph, agent: int, row: Arrays) -> dict[str, Any]:
-    """Return the observations of an agent's present neighbours, by id."""
+def _senders(team: PolicyMapping, agent: int) -> list[str]:
+    """Return the ids of an agent's neighbours. For moving ones, any other agents will do."""
+    slots = team.neighbours[agent] if team.neighbours else ()
+    if team.channel.moving:
+        return [other for other in team.agent_ids if other != team.agent_ids[agent]][: len(slots)]
+    return [team.agent_ids[other] for other in slots if other >= 0]
+
+
+def _neighbours(graph: PolicyGraph, senders: list[str], row: Arrays) -> dict[str, Any]:
+    """Return the observations of the present ones among an agent's ``senders``, by id."""
     heard = {}
-    for slot, other in enumerate(graph.team.neighbours[agent] if graph.team.neighbours else ()):
-        if other >= 0 and row[PRESENT][slot]:
+    for slot, other in enumerate(senders):
+        if row[PRESENT][slot]:
             parts = {name: value[slot] for name, value in row.items() if name.startswith(NEIGHBOURS)}
             is_own = graph.neighbour_space is graph.observation_space
             observation = _own_observation(graph, NEIGHBOURS, parts) if is_own else parts[NEIGHBOURS]
-            heard[graph.team.agent_ids[other]] = observation
+            heard[other] = observation
     return heard
 
 

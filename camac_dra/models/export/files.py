@@ -201,7 +201,7 @@ def _metadata(team: PolicyMapping, agents: list[int], graph: onnx.GraphProto) ->
         "inputs": _types(graph.input),
         "outputs": _types(graph.output),
     }
-    if team.neighbours is None:
+    if team.neighbours is None or team.channel.moving:
         return metadata
     return {
         **metadata,

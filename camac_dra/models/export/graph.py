@@ -94,7 +94,9 @@ class PolicyGraph(nn.Module):
             for name, spec in _observation_inputs(self.neighbour_space, NEIGHBOURS):
                 self.inputs[name] = replace(spec, shape=(slots, *spec.shape))
             self.inputs[PRESENT] = Input((slots,), np.bool_)
-        if (team.num_ids or PRESENT in self.inputs) and len(agents) > 1:
+        if team.channel.moving and team.num_ids:
+            raise CapabilityError("its neighbours move and have ids. Train it with training.agent_ids false")
+        if (team.num_ids or (PRESENT in self.inputs and not team.channel.moving)) and len(agents) > 1:
             self.inputs[AGENT] = Input((), np.int64, high=len(agents))
         if choices(self.action_space) and (team.own_spaces or policy.config.environment.factory):
             self.inputs[MASK] = Input((sum(choices(self.action_space)),), np.bool_)
@@ -122,7 +124,7 @@ class PolicyGraph(nn.Module):
         return *([actions] if self._to_own is None else self._to_own(actions)), *state, scores.t()
 
     def _network_inputs(self, inputs: Mapping[str, torch.Tensor]) -> torch.Tensor:
-        """Return the networks' inputs, equal to those of `PolicyMapping.network_inputs`."""
+        """Return the networks' inputs, equal to those of `JointPolicy.act`."""
         rows = _flatten(self.observation_space, OBSERVATION, inputs)
         agents = torch.tensor(self.agents)
         agents = _look_up(agents, inputs[AGENT]) if AGENT in inputs else agents[:1].expand(rows.shape[0])
@@ -138,7 +140,8 @@ class PolicyGraph(nn.Module):
         senders = torch.tensor(self.team.neighbours)[agents]  # (batch, M)
         heard = self._with_ids(_flatten(self.neighbour_space, NEIGHBOURS, inputs), senders.flatten())
         heard = functional.pad(heard, (0, 1), value=1.0).unflatten(0, (-1, senders.shape[1]))
-        return torch.cat([own, heard.masked_fill((~inputs[PRESENT] | (senders < 0))[..., None], 0.0)], 1)
+        is_silent = ~inputs[PRESENT] if self.team.channel.moving else ~inputs[PRESENT] | (senders < 0)
+        return torch.cat([own, heard.masked_fill(is_silent[..., None], 0.0)], 1)
 
     def _with_ids(self, rows: torch.Tensor, agents: torch.Tensor) -> torch.Tensor:
         return torch.cat([rows, _one_hot(agents, self.team.num_ids)], 1) if self.team.num_ids else rows

@@ -29,6 +29,7 @@ from camac_dra.environment.vector_environment import UnobservedEnvironment, Vect
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.training.evaluation.progress import advance_stage
+from camac_dra.training.evaluation.verdict import NO_MESSAGES
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError, OracleError, OutOfTimeError
 from camac_dra.utils.machine import release_freed_memory
@@ -479,7 +480,7 @@ def _is_trained(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
 
 def _learned_traffic(policy: RequestPolicy, env: VectorEnvironment) -> tuple[int, int]:
     """Return the learned messages per decision and their bytes, if each agent has a process of its own."""
-    if not _is_trained(policy) or policy.has_faulty_decider():
+    if not _is_trained(policy) or policy.name == NO_MESSAGES or policy.has_faulty_decider():
         return 0, 0
     decider = policy.decider()
     if policy.has_boards:

@@ -30,6 +30,12 @@ _RELATIONS = {
     "loss": "a loss against",
     "undecided": "undecided against",
 }
+_EFFECTS_OF_MESSAGES = {
+    "win": "Talking pays",
+    "tie": "Talking is not shown to pay",
+    "loss": "Talking does harm",
+    "undecided": "This test cannot tell whether talking pays",
+}
 _DATA = {True: "", False: " on training data", None: " on possible training data"}  # by ``held_out``
 _LENGTH = {False: "", True: ", in episodes that were cut off"}  # by ``cut_off``
 
@@ -160,11 +166,7 @@ class Verdict:
 
     def text(self) -> str:
         """Return the sentences that state the outcome and the evidence for it."""
-        lead = f"The lead is {self._format(self.lead)} {self.unit}"
-        if self.interval is not None:
-            bounds = " to ".join(map(self._format, self.interval))
-            lead += f" ({100 * LEVEL:.0f} % interval from {self.num_samples} {self.sample}s: {bounds})"
-        sentences = [self._headline(), f"{lead}.", *self.undecided_because]
+        sentences = [self._headline(), f"The lead is {self._evidence()}.", *self.undecided_because]
         if self.outcome == "tie" and self.interval and not self.interval[0] <= 0.0 <= self.interval[1]:
             sentences.append("That is too small to matter.")
         if self.is_inconclusive:
@@ -174,6 +176,18 @@ class Verdict:
         if self.left_out:
             sentences.append(f"Not compared: {', '.join(self.left_out)}.")
         return " ".join(sentences)
+
+    def messages_text(self) -> str:
+        """Return the sentence on a verdict against `NO_MESSAGES`."""
+        finding = _EFFECTS_OF_MESSAGES["undecided" if self.interval is None or self.flaws else self.measured]
+        return f"{finding}: the lead over the same agents without messages is {self._evidence()}."
+
+    def _evidence(self) -> str:
+        lead = f"{self._format(self.lead)} {self.unit}"
+        if self.interval is None:
+            return lead
+        bounds = " to ".join(map(self._format, self.interval))
+        return f"{lead} ({100 * LEVEL:.0f} % interval from {self.num_samples} {self.sample}s: {bounds})"
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``verdict`` section of ``comparison.json``."""

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import numpy as np
+from typing import Any
 
-from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.environment.vector_environment import VectorEnvironment
+import numpy as np
+import torch
+
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
 
 
-class WithoutMessages(RequestPolicy):
-    """Agents of a `BoardModel`, each of which reads only its own notes.
+class WithoutMessages(JointPolicy):
+    """Trained agents, each of which reads only its own observation and its own notes.
 
     They act like a deployment with ``--agents_per_actor 1 --chaos drop=1``.
     """
@@ -19,16 +20,32 @@ class WithoutMessages(RequestPolicy):
     name = NO_MESSAGES
     description = "the same agents with all messages dropped"
 
-    def __init__(self, agents: JointPolicy) -> None:
-        self._agents = agents
-        self.agreement = None
+    @classmethod
+    def of(cls, policy: object) -> WithoutMessages | None:
+        """Return the ablation of ``policy``, or None if its agents hear nobody."""
+        if not isinstance(policy, JointPolicy) or policy.team is None or policy.config is None:
+            return None
+        problem = policy.config.environment
+        has_rows = problem.observation_type == "graph" if problem.factory is None else policy.team.neighbours
+        has_neighbours = has_rows and policy.team.observation_shape[0] > 1
+        if not has_neighbours and (policy.audience != "everyone" or policy.forecasts):
+            return None
+        return cls(policy.actors, policy.team, policy.config, policy.action_mode)
 
-    def begin(self, env: VectorEnvironment) -> None:
-        """Do nothing, since the agents have no state."""
-
-    def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the bids (B, N, R), for which each bidder is alone in an environment."""
+    def requests(self, env: Any) -> np.ndarray:
+        """Return the requests (B, N, R). With boards, each bidder is alone in an environment."""
+        if not self.has_boards:
+            return super().requests(env)
         is_bidder = env.state.offer.most.any(axis=2)  # (B, N)
         actions = np.zeros((*is_bidder.shape, 1), np.float32)
-        actions[is_bidder] = self._agents.actions(env.observations[is_bidder][:, None])[:, 0]
+        actions[is_bidder] = self.actions(env.observations[is_bidder][:, None])[:, 0]
         return env.requests_from_actions(actions)
+
+    def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
+        alone = super()._head_inputs
+        if self.audience != "everyone":
+            own_rows = torch.zeros_like(observations)
+            own_rows[:, :, 0] = observations[:, :, 0]
+            return alone(own_rows, agents)
+        agents = np.arange(observations.shape[1]) if agents is None else agents
+        return torch.cat([alone(observations[:, [i]], agents[[i]]) for i in range(len(agents))], dim=1)

@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.observations import observer_spec
+from camac_dra.utils.schema.topology import num_slots
 
 
 @dataclass(frozen=True)
@@ -91,6 +92,8 @@ def _observation_size(problem: EnvironmentConfig, own: int) -> int:
 
 def graph_size(problem: EnvironmentConfig, agents: int, own: int) -> int:
     """Estimate the length of a flattened ``graph`` observation, if an agent has ``own`` features."""
+    if problem.has_moving_neighbours:
+        return (1 + num_slots(agents, problem.max_neighbors)) * (own + 1)
     dense = problem.topology in ("fully_connected", "star", "random")
     neighbours = min(agents if dense else 8, problem.max_neighbors or agents)
     return (1 + neighbours) * (own + 1)

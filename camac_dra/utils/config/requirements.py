@@ -247,7 +247,7 @@ def _input_sizes(config: Config) -> ProblemSizes:
         sizes = replace(sizes, picture=0, value_bytes=4)
     training = config.training
     if config.environment.observes_neighbours:
-        own = sizes.own + sizes.agents * (training.agent_ids is not False)
+        own = sizes.own + sizes.agents * config.rows_have_ids
         return replace(sizes, observation=graph_size(config.environment, sizes.agents, own), row=own, own=own)
     if config.environment.factory is None or training.agent_ids is False or training.policies == "per_agent":
         return sizes

@@ -142,6 +142,15 @@ class Config(Section):
         return self.environment.factory is not None and supported and self.model.convolution is not False
 
     @property
+    def rows_have_ids(self) -> bool:
+        """Whether a third-party environment's ``graph`` rows end with their agent's one-hot id.
+
+        Ids tell fixed neighbours apart. Moving ones get none by default, so that cost grows with the links.
+        """
+        wanted = self.training.agent_ids
+        return not self.environment.has_moving_neighbours if wanted is None else wanted
+
+    @property
     def _rllib_recurrent_size(self) -> int | None:
         """``model.recurrent_size`` with RLlib's trainer, which then keeps agents' steps apart, or None."""
         return self.model.recurrent_size if self.training.trainer == "rllib" else None
@@ -233,16 +242,9 @@ class Config(Section):
         """Reset a third-party environment's topology unless the network reads it, and return the reasons.
 
         As in the allocation problem, a user's network reads it if ``observation_type`` is ``graph``.
-
-        Raises:
-            ContradictionError: the neighbours' observations are to be delayed or lost.
         """
         custom = "." in self.model.type
         if self.environment.observes_neighbours and (custom or self.model.type in ENTITY_MODELS):
-            faults = ("environment.message_delay", "environment.message_loss")
-            rule = "must be 0 with environment.factory, whose agents hear their neighbours in the same step"
-            if problems := [(path, rule) for path in faults if not self._is_default(path)]:
-                raise ContradictionError(problems)
             return {}
         remedy = "environment.observation_type graph" if custom else "attention, gnn or communication"
         hint = f"and model.type {self.model.type!r}. Neighbours need {remedy}"

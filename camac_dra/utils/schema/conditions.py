@@ -81,7 +81,7 @@ class If(Enum):
     NOT_TEAM_VALUE = "model.type", "is not", lambda: algorithms_with("team_value")
     NOT_POLICY_GRADIENT = "model.type", "is not", "policy_gradient"
     # The network
-    MLP_POLICY = "model.type", "is", lambda: sorted(algorithms_with("recurrent"))
+    MLP_POLICY = "model.type", "is", lambda: sorted([*algorithms_with("recurrent"), "communication"])
     TEAM_IN_BATCH = "_rllib_recurrent_size", "is", None
     HEADS = "model.network", "is", "attention", "gnn", "communication"
     ATTENDS = "model.network", "is", "attention", "communication"

@@ -131,10 +131,12 @@ class EnvironmentConfig(ForeignProblem):
         DynamicsConfig,
         "This section defines how demand, capacity, prices and the presence of agents change over time.",
     )
-    topology: TopologyKind = setting(
+    topology: Literal[TopologyKind, "simulator"] | CodePath = setting(
         "fully_connected",
         "Choose the shape of the communication graph. With edges, it has only those listed in "
-        "topology_options.edges. If omitted, it is the topology whose options you set.",
+        "topology_options.edges. If omitted, it is the topology whose options you set. With a factory, "
+        "simulator reads each step's neighbours from infos[agent]['neighbors'], and the dotted path of a "
+        "function(env, agent) asks that function.",
     )
     topology_options: TopologyOptions = setting(
         TopologyOptions, "This section holds the parameters of the topology generator."
@@ -252,7 +254,7 @@ class EnvironmentConfig(ForeignProblem):
     max_neighbors: Count | None = setting(
         None,
         "Each agent observes at most this many of its nearest neighbours. If null, the largest degree in "
-        "the graph is used.",
+        "the graph is used. A simulator may then name up to 32.",
         If.GRAPH_VIEW,
     )
     action_type: Literal["discrete", "multi_discrete", "share", "continuous", "bids", "priority"] = setting(
@@ -398,6 +400,8 @@ class EnvironmentConfig(ForeignProblem):
             )
 
     def _check_options(self) -> Iterator[tuple[str, str]]:
+        if self.has_moving_neighbours:
+            yield "topology", f"{self.topology!r} needs environment.factory, whose simulator names neighbours"
         if self.topology == "graphml" and self.topology_options.file is None:
             yield "topology_options.file", "is required when topology is 'graphml'"
         sessions = self.dynamics.sessions

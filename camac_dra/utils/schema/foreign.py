@@ -10,6 +10,7 @@ from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serial
 
 from camac_dra.utils.schema.base import DOTTED, CodePath, Positive, Section, setting
 from camac_dra.utils.schema.conditions import If
+from camac_dra.utils.schema.topology import SIMULATOR
 
 FOREIGN_SETTINGS = (
     "factory",
@@ -26,7 +27,9 @@ FOREIGN_SETTINGS = (
 )
 ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
 # These apply too if the network reads neighbours, which sets ``observation_type`` to ``graph``.
-NEIGHBOUR_SETTINGS = ("observation_type", "topology", "topology_options", "max_neighbors")
+GRAPH_SETTINGS = ("topology", "topology_options", "max_neighbors")
+_CHANNEL_SETTINGS = ("message_loss", "message_delay")
+NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *_CHANNEL_SETTINGS)
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
@@ -59,7 +62,7 @@ class ForeignProblem(Section):
         "Gymnasium or VMAS environment, such as mpe2.simple_spread_v3.parallel_env. It is imported, so name "
         "only code that you trust. The only other settings in this section that then apply are "
         "max_episode_length, those that need a factory and, for a network that reads neighbours, the "
-        "topology. If null, the built-in allocation problem is used.",
+        "topology and its channel. If null, the built-in allocation problem is used.",
     )
     factory_options: dict[str, Any] = setting(
         dict,
@@ -130,12 +133,19 @@ class ForeignProblem(Section):
         if self.factory is None:
             return data
         names = (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS) if self.observes_neighbours else ALL_FOREIGN
-        return {name: data[name] for name in names if name in data}
+        idle = [name for name in _CHANNEL_SETTINGS if not data.get(name)]  # so stored runs keep their names
+        return {name: data[name] for name in names if name in data and name not in idle}
 
     @property
     def observes_neighbours(self) -> bool:
         """Whether the agents of a third-party environment also observe their neighbours in the topology."""
         return self.factory is not None and self.value_at("observation_type") == "graph"
+
+    @property
+    def has_moving_neighbours(self) -> bool:
+        """Whether the simulator, or a function of it, names the neighbours in each step."""
+        topology = self.value_at("topology")
+        return topology == SIMULATOR or "." in topology
 
     def for_validation(self) -> Self:
         """Return the environment for validation, which has ``validation_options`` applied."""
@@ -163,6 +173,8 @@ class ForeignProblem(Section):
                     f"baselines.{i}",
                     f"must have a unique function name, but {name!r} is already the name of another policy",
                 )
+        if self.has_moving_neighbours and self.value_at("topology_options.edges"):
+            yield "topology_options.edges", "must be empty, because the simulator names the neighbours"
         if self.factory is not None and self.score_metric not in (None, *self.metrics):
             yield (
                 "score_metric",

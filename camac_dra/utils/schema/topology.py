@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Any, Literal
 
-from pydantic import Field
+from pydantic import BeforeValidator, Field
 
 from camac_dra.utils.schema.base import (
     Count,
@@ -23,6 +23,8 @@ from camac_dra.utils.schema.conditions import If
 TopologyKind = Literal[
     "fully_connected", "ring", "grid", "random", "star", "tree", "geometric", "graphml", "edges"
 ]
+SIMULATOR = "simulator"  # the topology that a third-party environment names in its infos
+MAX_NAMED_NEIGHBOURS = 32  # per agent, without ``max_neighbors``
 _IMPLIED = {  # by option; edges come last, since they can extend any topology
     "file": "graphml",
     "edge_probability": "random",
@@ -30,6 +32,11 @@ _IMPLIED = {  # by option; edges come last, since they can extend any topology
     "radius": "geometric",
     "edges": "edges",
 }
+
+
+def num_slots(num_agents: int, max_neighbors: int | None) -> int:
+    """Return the number of neighbours that an agent has room for, if the simulator names them."""
+    return min(num_agents - 1, max_neighbors or MAX_NAMED_NEIGHBOURS)
 
 
 class EdgeConfig(Section):
@@ -41,6 +48,18 @@ class EdgeConfig(Section):
         description="Give the two ends of the edge, by index (from 0) or by agent id.",
     )
     weight: NonNegative = setting(1.0, "Set the length of the edge. Messages take longer over longer edges.")
+
+
+def _as_edge(value: Any) -> Any:
+    """Convert a pair of agents, or a pair and a weight, to the settings of an edge."""
+    if not isinstance(value, list | tuple):
+        return value
+    if len(value) not in (2, 3):
+        raise ValueError(f"must be two agents and an optional weight, such as [0, 1], got {value!r}")
+    return dict(zip(("agents", "weight"), (list(value[:2]), *value[2:]), strict=False))
+
+
+Edge = Annotated[EdgeConfig, BeforeValidator(_as_edge, json_schema_input_type=EdgeConfig | list[float | str])]
 
 
 class TopologyOptions(Section):
@@ -63,8 +82,10 @@ class TopologyOptions(Section):
     file: File | None = setting(
         None, "Give the path of the GraphML file. Its edges may have a 'weight' attribute.", If.GRAPHML
     )
-    edges: list[EdgeConfig] = setting(
-        list, "List the graph's edges. With a topology, they are added to it, or give its edges a new weight."
+    edges: list[Edge] = setting(
+        list,
+        "List the graph's edges, each as [a, b], [a, b, weight] or a section. With a topology, they are "
+        "added to it, or give its edges a new weight.",
     )
 
     @property

@@ -219,7 +219,7 @@ class TrainingConfig(Section):
         None,
         "Append a one-hot id to each agent's observation, so that agents with a shared policy can take "
         "different roles. If null, ids are added if agents share a policy, unless the network needs "
-        "observations with several axes, and always if it reads neighbours.",
+        "observations with several axes. A network that reads neighbours gets them if the graph is fixed.",
         If.FACTORY,
     )
     team_reward: bool = setting(

@@ -37,6 +37,3 @@ class BidderHost(Host):
         bids = self._policy.actions(bidders.features[:, None], self.agent_indices[:1])
         check_each("bids", bids, np.isfinite(bids), "finite", ActionError)
         return AgentAnswer(bidders.number, bids.ravel())
-
-    def _neighbours(self) -> tuple[np.ndarray, np.ndarray]:
-        raise NotImplementedError("bidders have no neighbours")

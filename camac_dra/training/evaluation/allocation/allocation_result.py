@@ -23,6 +23,7 @@ from camac_dra.training.evaluation.held_out import DataAudit
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE, ComparisonResult
 from camac_dra.training.evaluation.verdict import (
     NEGLIGIBLE_SHARE,
+    NO_MESSAGES,
     PRETRAINED,
     UNTRAINED,
     UNTRAINED_HEADLINE,
@@ -141,6 +142,10 @@ class Comparison(ComparisonResult):
     def untrained_verdict(self) -> Verdict | None:
         """The verdict against the starting weights, or None if there is no such row."""
         return self._against(self.rows[UNTRAINED]) if UNTRAINED in self.rows else None
+
+    def messages_finding(self) -> list[str]:
+        """Return the sentence on whether talking has paid, if the agents talk."""
+        return [self._against(self.rows[NO_MESSAGES]).messages_text()] if NO_MESSAGES in self.rows else []
 
     def _leads(self, rival: Row) -> np.ndarray:
         """Return the evaluated policy's lead in each distinct episode, in the deciding metric's unit."""
@@ -361,10 +366,11 @@ def answer(comparison: Comparison) -> str:
     subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
     result = f"{subject} {_describe_result(row)}" + " of the best possible result" * comparison.has_shares
     if comparison.verdict is None:
-        return f"{result}."
+        return " ".join([f"{result}.", *comparison.messages_finding()])
     rival = comparison.rows[comparison.verdict.baseline]
     rule = f"the best {'simple' if is_trained(row) else 'other'} rule ({rival.name}: {rival.description})"
-    return f"{result}, against {format_result(rival)} for {rule}. {comparison.verdict.text()}"
+    sentences = [f"{result}, against {format_result(rival)} for {rule}.", comparison.verdict.text()]
+    return " ".join([*sentences, *comparison.messages_finding()])
 
 
 def advice(comparison: Comparison) -> list[str]:

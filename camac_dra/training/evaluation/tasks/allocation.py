@@ -5,12 +5,14 @@ from __future__ import annotations
 import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
+from camac_dra.environment.mailbox import MESSAGES_PER_DECISION
 from camac_dra.environment.score_metric import EFFICIENCY, REWARD, ScoreMetric
+from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import CUSTOM_AUCTION_CAVEAT, Heuristic, RequestPolicy, heuristics_of
@@ -74,6 +76,15 @@ class AllocationTask(Task):
         env.switch_cost = training.switch_cost
         env.set_rewards_by_resource(bool(training.factored_credit))
         return env
+
+    @cached_property
+    def fixed_scalars(self) -> dict[str, float]:
+        """The number of links, if the agents read their neighbours' rows."""
+        problem = self.config.environment
+        if problem.observation_type != "graph":
+            return {}
+        degrees = Topology.generate(problem.topology, problem.agent_ids, problem.topology_options).degrees
+        return {f"training/{MESSAGES_PER_DECISION}": float(degrees.clip(max=problem.max_neighbors).sum())}
 
     def score(
         self,
@@ -240,13 +251,12 @@ class AllocationTask(Task):
         return planned
 
     def _plan_without_messages(self, policy: RequestPolicy) -> Planned[EvaluationResult] | None:
-        """Plan the evaluation of agents that talk through boards, with all their messages dropped."""
-        from camac_dra.models.acting import JointPolicy
+        """Plan the evaluation of talking agents with all their messages dropped."""
         from camac_dra.training.evaluation.without_messages import WithoutMessages
 
-        if not (isinstance(policy, JointPolicy) and policy.has_boards):
+        if (unheard := WithoutMessages.of(policy)) is None:
             return None
-        return _plan(policy, partial(evaluate_held_out, WithoutMessages(policy), self.config))
+        return _plan(policy, partial(evaluate_held_out, unheard, self.config))
 
     def _plan_pretrained(
         self, policy: RequestPolicy, run: str

@@ -65,6 +65,11 @@ class Task(ABC):
             ConfigurationError: the environment cannot be created, or does not suit the settings.
         """
 
+    @property
+    def fixed_scalars(self) -> dict[str, float]:
+        """The training metrics that are the same in every iteration, by TensorBoard tag."""
+        return {}
+
     @abstractmethod
     def score(
         self,

@@ -23,15 +23,16 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.foreign import INFO
+from camac_dra.utils.schema.foreign import INFO, NEIGHBOUR_SETTINGS
 
 if TYPE_CHECKING:
     import numpy as np
 
-    from camac_dra.environment.foreign.neighbours import Neighbours
+    from camac_dra.environment.foreign.neighbours import ChannelModel, Neighbours
     from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
+    from camac_dra.models.team import PolicyMapping
     from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.training.evaluation.third_party.third_party_result import ForeignComparison
@@ -43,24 +44,29 @@ class ThirdPartyTask(Task):
     trains_on_excerpts = False
     allows_one_start: ClassVar[bool] = False  # see `check_repeats`
 
-    def make_env(self, num_envs: int, seed: int) -> TrainingView:
-        """Return the factory's environment, with the observations and rewards that the learner needs."""
+    def make_env(self, num_envs: int, seed: int, team: PolicyMapping | None = None) -> TrainingView:
+        """Return the factory's environment, with the observations and rewards that the learner needs.
+
+        The agents of a ``team`` keep its graph.
+        """
         from camac_dra.environment.foreign.pictures import Picture
         from camac_dra.environment.foreign.training_view import TrainingView
         from camac_dra.training.algorithms.learner import learner_class_for
 
         learner = learner_class_for(self.config)
         config = learner.configure(self.config)
+        competitive = _is_competitive(config.environment, team)  # first, since it may play episodes
         env = ForeignFactory.of(config.environment)(num_envs, seed, states=learner.uses_global_state)
         with ExitStack() as on_error:
             on_error.callback(env.close)
-            neighbours = _neighbours(config, env)
+            neighbours, channel = _graph(config, env, competitive, team)
             agent_ids = _adds_agent_ids(config, env, neighbours)
             on_error.pop_all()
         return TrainingView(
             env,
             agent_ids=agent_ids,
             neighbours=neighbours,
+            channel=channel,
             team_reward=config.training.team_reward,
             picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
         )
@@ -74,7 +80,9 @@ class ThirdPartyTask(Task):
                 "turn-based. Use dqn or actor_critic with training.team_reward"
             )
         env.reset(self.config.training.seed)
-        if self.config.environment.observes_neighbours and env.present.sum() == 1 < len(env.agent_ids):
+        problem = self.config.environment
+        has_fixed_graph = problem.observes_neighbours and not problem.has_moving_neighbours
+        if has_fixed_graph and env.present.sum() == 1 < len(env.agent_ids):
             warn_once(
                 f"model.type: {model.type!r} reads only the neighbours that act in the same step, but an "
                 "episode starts with a single agent. If the agents take turns, use actor_critic"
@@ -316,34 +324,41 @@ class ThirdPartyTask(Task):
         return policy
 
 
-def _neighbours(config: Config, env: ThirdPartyEnvironment) -> Neighbours | None:
-    """Return each agent's neighbours, or None if the network reads none or observations hold them already."""
-    from camac_dra.environment.foreign.neighbours import neighbour_table
-    from camac_dra.environment.foreign.pictures import Picture
+def _is_competitive(problem: EnvironmentConfig, team: PolicyMapping | None) -> bool:
+    """Return whether agents that hear each other have opponents."""
+    from camac_dra.training.evaluation.third_party.competition import find_sides
+
+    if team is not None:
+        return team.channel.competitive
+    return problem.observes_neighbours and bool(find_sides(problem))
+
+
+def _graph(
+    config: Config, env: ThirdPartyEnvironment, competitive: bool, team: PolicyMapping | None
+) -> tuple[Neighbours, ChannelModel] | tuple[None, None]:
+    """Return the `communication_graph`, unless the network reads none or observations hold rows already."""
+    from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
 
     problem = config.environment
     space = env.single_observation_space
     if not problem.observes_neighbours:
-        return None
+        return None, None
     if env.shows_rows and len(space.shape) == 2:
-        for name in ("topology", "topology_options", "max_neighbors"):
+        for name in NEIGHBOUR_SETTINGS[1:]:
             if problem.value_at(name) != problem.default_at(name):
                 warn_once(f"environment.{name}: has no effect, because the observations are rows already")
-        return None
-    if env.turn_based or Picture.of(space) is not None:
-        why = "only one player is present at a time" if env.turn_based else f"{space.shape} is a picture"
-        raise ConfigurationError(
-            f"model.type: {config.model.type!r} cannot read the observations of neighbours in "
-            f"{problem.factory}, because {why}. Use actor_critic"
-        )
-    return neighbour_table(problem, env.agent_ids)
+        return None, None
+    check_can_hear(env, f"model.type: {config.model.type!r}")
+    if team is not None and team.neighbours is not None and list(team.agent_ids) == env.agent_ids:
+        return team.neighbours, team.channel
+    return communication_graph(problem, env.agent_ids, competitive)
 
 
 def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment, neighbours: Neighbours | None) -> bool:
     from camac_dra.models.factory import has_network_class
 
-    if neighbours is not None:  # only ids tell one neighbour from another, whoever shares a policy
-        return config.training.agent_ids is not False
+    if neighbours is not None:
+        return config.rows_have_ids
     shape = env.single_observation_space.shape
     keeps_axes = len(shape) > 1 and (env.shows_rows or has_network_class(config.model))
     if config.training.agent_ids is None:

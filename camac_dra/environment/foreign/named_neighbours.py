@@ -1,0 +1,118 @@
+"""Reads the neighbours that a simulator names in each step, in its infos or through a user's function.
+
+Axes: N agents, M neighbours.
+"""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
+from dataclasses import dataclass
+from operator import length_hint
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.foreign.gymnasium_envs import TupleEnvironment
+from camac_dra.environment.foreign.values import describe_value
+from camac_dra.utils.errors import CamacError, ConfigurationError
+from camac_dra.utils.schema.topology import num_slots
+
+KEY = "neighbors"  # of an agent's info
+
+
+@dataclass(frozen=True)
+class NeighbourSource:
+    """The origin of moving neighbours: ``function(env, agent)`` or, without one, the agents' infos."""
+
+    function: Callable[[Any, Hashable], Any] | None
+    max_neighbors: int | None
+
+
+class NeighbourReader:
+    """Converts the neighbours that one instance of a simulator names to indices."""
+
+    def __init__(self, source: NeighbourSource, env: Any, names: Sequence[Hashable]) -> None:
+        self._source = source
+        self._env = env
+        self._index = {name: index for index, name in enumerate(names)}
+        self._has_one_info = isinstance(env, TupleEnvironment)
+        if self._has_one_info:  # the simulator knows its agents by position
+            self._index |= {index: index for index in range(len(names))}
+        self._shape = len(names), num_slots(len(names), source.max_neighbors)
+
+    def read(self, infos: Mapping[Hashable, Any], acting: list[Hashable], cut: list[Hashable]) -> np.ndarray:
+        """Return the neighbours (N, M), padded with -1. ``acting`` agents must list theirs, and ``cut`` may.
+
+        Raises:
+            ConfigurationError: a list is missing or invalid, or is too long without ``max_neighbors``.
+        """
+        table = np.full(self._shape, -1)
+        slots = table.shape[1]
+        for position, agent in enumerate([*acting, *cut]):
+            is_acting = position < len(acting)
+            listed = self._listed(agent, infos.get(agent), is_acting)
+            receiver = self._index[agent]
+            row = sender_indices(listed, receiver, self._index, f"the neighbours of {agent!r}")
+            if len(row) > slots and self._source.max_neighbors is None:
+                raise ConfigurationError(
+                    f"{agent!r} has {len(row)} neighbours, but there is room for {slots} by default. Set "
+                    "environment.max_neighbors"
+                )
+            table[receiver, : len(row)] = row[:slots]
+        return table
+
+    def _listed(self, agent: Hashable, info: Any, is_required: bool) -> Any:
+        if self._source.function is not None:
+            return self._call(self._source.function, agent, is_required)
+        if not isinstance(info, Mapping) or KEY not in info:
+            if not is_required:
+                return ()
+            raise ConfigurationError(
+                f"the info of {agent!r} has no {KEY!r}, which environment.topology 'simulator' needs from "
+                "reset() and step() for every agent that acts next. List the ids of the agents that it hears"
+            )
+        listed = info[KEY]
+        is_by_agent = self._has_one_info and length_hint(listed) == self._shape[0]
+        return listed[self._index[agent]] if is_by_agent and np.iterable(next(iter(listed))) else listed
+
+    def _call(self, function: Callable[[Any, Hashable], Any], agent: Hashable, is_required: bool) -> Any:
+        try:
+            listed = function(self._env, agent)
+            return list(listed) if hasattr(listed, "__next__") else listed
+        except Exception as error:  # user code can raise anything
+            if not is_required:  # the simulator may have removed the agent
+                return ()
+            last = traceback.extract_tb(error.__traceback__)[-1]
+            raise ConfigurationError(
+                f"the function in environment.topology raised {type(error).__name__}: {error} "
+                f"({last.filename}, line {last.lineno}). It must take (env, agent), and return the ids of "
+                f"the agents that {agent!r} hears"
+            ) from error
+
+
+def sender_indices(
+    listed: Iterable[Any],
+    receiver: int,
+    index: Mapping[Any, int],
+    label: str,
+    error: type[CamacError] = ConfigurationError,
+) -> list[int]:
+    """Return the indices of the ``listed`` agents in their order, without repeats and the ``receiver``.
+
+    A set is put in the agents' order. Anything but known ids raises ``error``, which begins with ``label``.
+    """
+    try:
+        if isinstance(listed, str | bytes):
+            raise TypeError
+        senders = [index[name] for name in listed]
+    except KeyError as unknown:
+        raise error(
+            f"{label} include {describe_value(unknown.args[0])}, which is not one of the agents "
+            f"{describe_value(list(index))}"
+        ) from None
+    except TypeError:
+        raise error(f"{label} must be a list of agent ids, got {describe_value(listed)}") from None
+    distinct = dict.fromkeys(sorted(senders) if isinstance(listed, Set) else senders)
+    distinct.pop(receiver, None)
+    return list(distinct)
