@@ -7,7 +7,7 @@ import copy
 import pytest
 
 from camac_dra.environment import Environment, VectorEnvironment
-from camac_dra.environment.foreign.neighbours import neighbour_table
+from camac_dra.environment.foreign.neighbours import communication_graph
 from camac_dra.models import DQNAgent
 from camac_dra.training import Trainer
 from camac_dra.training.custom.overrides import check_unused_changes
@@ -50,7 +50,8 @@ def test_edges_are_the_whole_graph_in_both_kinds_of_problem():
         "environment": {**section, "factory": "a.b", "max_episode_length": 5},
         "model": {"type": "gnn"},
     }
-    assert neighbour_table(build_config(third_party).environment, "abc") == ((1, -1), (0, 2), (1, -1))
+    neighbours, _ = communication_graph(build_config(third_party).environment, "abc", competitive=False)
+    assert neighbours == ((1, -1), (0, 2), (1, -1))
 
 
 def test_stored_run_keeps_the_graph_of_its_training():

@@ -41,8 +41,7 @@ def vector_factory(
     The factory is sent to remote env runners, together with any callable ``reward_fn``. In a third-party
     environment, the agents keep the communication graph of ``team``.
     """
-    make_env = task_for(config, probe=False).make_env
-    return make_env if config.environment.factory is None else partial(make_env, team=team)  # type: ignore[call-arg]
+    return task_for(config, probe=False).env_factory(team)
 
 
 def estimate_run(learner: type[Learner], config: Config, *, on_cluster: bool = False) -> ResourceEstimate:
@@ -87,7 +86,7 @@ def check_training_setup(
     _warn_of_other_algorithms_settings(config, learner)
     if team is None:
         warn_unused_settings(configured)
-        _check_directions(config.environment)
+        task_for(configured, probe=False).check_new_run()
     check_requirements(configured, partial(estimate_run, learner, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
@@ -107,14 +106,6 @@ def check_training_setup(
     trained = check(config)
     _check_evaluation_variants(config, trained, check)
     return trained
-
-
-def _check_directions(problem: EnvironmentConfig) -> None:
-    """Reject one-way links in a built-in problem, whose agents would hear each other in both directions."""
-    if problem.factory is None and problem.topology == "graphml":
-        from camac_dra.environment.graphs import check_two_way  # loads NetworkX
-
-        check_two_way(problem.topology_options.file, problem.agent_ids)
 
 
 def _check_evaluation_variants(

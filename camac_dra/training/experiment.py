@@ -269,8 +269,7 @@ class Experiment:
             source = find_checkpoint(path, prefer_best=False)
             checkpoint = read_checkpoint(source)
             config = _resumed_config(source, checkpoint, overrides, options.trust)
-            if config.environment.factory is not None:  # the agents keep their order; this is not saved
-                config = config.with_value("environment.agent_names", list(checkpoint.team.agent_ids))
+            config = task_for(config, probe=False).resumed_with(checkpoint.team)
             outputs = OutputWatch(config)
             current = check_training_setup(config, checkpoint.team, gpu_elsewhere=options.address is not None)
             if differing := "; ".join(checkpoint.team.differences(current).values()):

@@ -6,6 +6,7 @@ import dataclasses
 import io
 from contextlib import redirect_stdout
 from itertools import count
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest import mock
@@ -195,6 +196,14 @@ topology.call(
     agents=AGENTS,
     options=with_edge(0, 2),
     by_index=False,
+)
+topology.call("generate", {"kind": "fully_connected", "agents": AGENTS}, generated, sides="aab")
+ONE_WAY = TopologyOptions(file=str(Path(__file__).with_name("one_way.graphml")))
+topology.call(
+    "generate",
+    {"kind": "graphml", "agents": AGENTS, "options": ONE_WAY},
+    lambda _, call: call().degrees.tolist(),
+    one_way=True,
 )
 
 LIMITS = {"membership": np.ones((1, 2)), "capacity": np.ones((1, 1))}

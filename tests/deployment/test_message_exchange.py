@@ -14,11 +14,11 @@ from camac_dra.coordination.agreement import Channel, CommunicationCost, Message
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.decision import DecisionInputs
-from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
-from camac_dra.environment.observations.neighbourhood import edge_delays
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, SENT_AT, MessageExchange
+from camac_dra.environment.mailbox import Links, edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.networks.communication import CommunicationNetwork
+from camac_dra.models.networks.attention import attend, attend_once
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
 from tests.deployment.own_agents import local_deployment
 from tests.deployment.small_deployments import communication_config, communication_policy, decide, make_hosts
@@ -81,14 +81,14 @@ class TestAgainstEvaluation:
 class Ring:
     """Three single-agent processes in a ring, on a virtual clock."""
 
-    def __init__(self, faults: MessageFaults | None = None, **problem: Any) -> None:
+    def __init__(self, faults: MessageFaults | None = None, drop: float = 0.0, **problem: Any) -> None:
         config = communication_config(num_agents=3, **problem).environment
         names = config.agent_ids
         self.time = VirtualTime()
         self.bus = VirtualBus(self.time)
         self.step = 0
         topology = Topology.generate(config.topology, names, config.topology_options)
-        index, weight = topology.neighbor_arrays(config.max_neighbors)
+        self.senders, weight = topology.neighbor_arrays(config.max_neighbors)
         delay = edge_delays(weight, config.message_delay)
         mailboxes = dict(zip(names, names, strict=True))
         clock = self.time.clock
@@ -96,7 +96,7 @@ class Ring:
             Channel([agent], mailboxes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
             for agent in range(3)
         ]
-        self.exchanges = [MessageExchange(channel, index, delay) for channel in channels]
+        self.exchanges = [MessageExchange(channel, delay, drop) for channel in channels]
 
     def decide(
         self, *, silent: Collection[int] = (), **options: Any
@@ -112,7 +112,8 @@ class Ring:
         def run(agent: int) -> SimpleNamespace:
             outgoing = np.full((1, 1, 2), agent + 10.0 * step, F32)
             inputs = DecisionInputs(SimpleNamespace(step=step), 2.0, **options)
-            heard, cost = self.exchanges[agent].run(outgoing, inputs, begun + 2.0)
+            links = Links(self.senders[None, [agent]], np.ones((1, 1), bool), np.array([step]))
+            heard, cost = self.exchanges[agent].run(outgoing, inputs, begun + 2.0, links)
             return SimpleNamespace(messages=heard.messages[0], mask=heard.mask[0], cost=cost)
 
         received = self.time.run([lambda agent=agent: run(agent) for agent in senders])
@@ -169,7 +170,7 @@ def test_malformed_messages_are_ignored() -> None:
     bad = [np.zeros((1, 2, 2), F32), np.full((1, 1, 2), np.nan, F32), np.zeros((1, 1, 2)), "hello"]
     for message in bad:
         ring = Ring()
-        ring.bus.publish("agent_1", MESSAGES, {MESSAGES: message}, version=0)
+        ring.bus.publish("agent_1", MESSAGES, {MESSAGES: message, SENT_AT: np.zeros((1, 1), int)}, version=0)
         assert values(ring.decide(silent=[1])[1][0]) == [None, 2.0]
 
 
@@ -178,12 +179,44 @@ def test_messages_do_not_cross_a_partition() -> None:
     assert values(received[0]) == [None, 2.0]
 
 
-def test_lost_and_late_messages_are_requested_again() -> None:
-    ring = Ring(MessageFaults(drop=0.2, delay=0.001, seed=4))
+def test_slow_messages_are_awaited() -> None:
+    ring = Ring(MessageFaults(delay=0.001, seed=4))
     for step in range(50):
         seconds, received = ring.decide()
         assert seconds < 0.2
         assert values(received[0]) == [10.0 * step + 1, 10.0 * step + 2]
+
+
+def test_dropped_message_is_lost_at_once_and_leaves_the_previous_one() -> None:
+    ring = Ring(drop=0.3)
+    before, lost = [None, None], 0
+    for step in range(200):
+        seconds, received = ring.decide()
+        now = values(received[0])
+        kept = [slot for slot in (0, 1) if now[slot] != 10.0 * step + 1 + slot]
+        assert [now[slot] for slot in kept] == [before[slot] for slot in kept]
+        assert (received[0].cost.missed_messages, seconds < 0.01) == (len(kept), True)
+        before, lost = now, lost + len(kept)
+    assert lost / 400 == pytest.approx(0.3, abs=0.06)
+
+
+def test_new_neighbour_is_awaited_although_it_was_not_read_before() -> None:
+    ring = Ring()
+    ring.bus.late["agent_2"] = 0.02
+    ring.senders[0] = 1, -1
+    for _ in range(3):
+        ring.decide()
+    ring.senders[0] = 2, 1
+    assert values(ring.decide()[1][0]) == [32.0, 31.0]
+
+
+@pytest.mark.parametrize(("per_actor", "crossing"), [(1, 8), (2, 4), (4, 0)])
+def test_deployment_loses_messages_as_configured_and_counts_those_between_processes(per_actor, crossing):
+    config = communication_config(message_loss=0.25)
+    with local_deployment(None, config, communication_policy(config), per_actor=per_actor) as deployment:
+        summary = deployment.run(60)
+    assert summary.learned_messages == crossing
+    assert summary.missed_messages == pytest.approx(0.25 * crossing, rel=0.3)
 
 
 def test_deployed_agents_that_hear_messages_get_only_their_own_rows_and_the_same_grants():
@@ -206,14 +239,16 @@ def test_warning_names_a_topology_whose_cost_is_quadratic(topology, warns, caplo
     assert (f"environment.topology: {topology!r} gives each" in caplog.text) == warns
 
 
-def test_attention_to_many_messages_equals_the_forward_pass():
-    network = CommunicationNetwork(6, 5, output_size=3, seed=0).double().requires_grad_(False)
+@pytest.mark.parametrize("count", [0, 3, 70])
+def test_attention_of_one_query_equals_the_general_one(count):
     generator = torch.Generator().manual_seed(0)
-    for weight in network.parameters():  # the biases too
-        weight.normal_(0.0, 0.5, generator=generator)
-    rows, messages = (torch.randn(shape, generator=generator).double() for shape in ((4, 6), (4, 70, 5)))
-    mask = torch.rand(4, 70, generator=generator) < 0.5
+    key, value = (torch.nn.Linear(5, 8).double() for _ in range(2))
+    query, messages = (
+        torch.randn(shape, generator=generator).double() for shape in ((4, 1, 8), (4, count, 5))
+    )
+    mask = torch.rand(4, count, generator=generator) < 0.5
     mask[0] = False
     torch.testing.assert_close(
-        network._forward_with_many(rows, messages, mask), network(rows, messages, mask)
+        attend_once(query, messages, key, value, 2, mask),
+        attend(query, key(messages), value(messages), 2, mask),
     )

@@ -74,7 +74,7 @@ def test_dropping_all_messages_gives_the_row_without_messages():
     config = talking_config(shapes=[[7, 4]])
     agents = random_agents(config)
     spans, costs = play_on_a_local_bus(config, agents, 1, drop=1.0)
-    np.testing.assert_array_equal(spans, evaluated(WithoutMessages(agents), config))
+    np.testing.assert_array_equal(spans, evaluated(WithoutMessages.of(agents), config))
     assert not np.array_equal(spans, evaluated(agents, config))
     assert {cost.missed_messages for cost in costs} == {6}
 

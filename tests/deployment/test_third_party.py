@@ -37,6 +37,7 @@ from camac_dra.training.persistence.run_directory import comparable_settings
 from camac_dra.utils import FileHandler
 from camac_dra.utils.errors import CapabilityError, PlantError
 from tests.deployment.shifts import Shifts
+from tests.environment.drifters import DRIFTERS
 from tests.training.test_foreign_training import foreign
 
 SIMULATOR = "tests.deployment.shifts"
@@ -143,6 +144,12 @@ def logged_actions(folder, agent):
 
 
 RING = {"environment__topology": "ring"}
+MOVING = {
+    "model__type": "communication",
+    "environment__topology": "simulator",
+    "environment__competitive": False,
+}
+LOSSY = {"environment__message_loss": 0.3, "environment__message_delay": 2}
 PARITY = {
     "masks and ids": (SHIFTS, {}, {}),
     "several policies": (SHIFTS, {}, {"training__policies": "per_agent"}),
@@ -151,6 +158,16 @@ PARITY = {
     "continuous and recurrent": (SHIFTS, {"continuous": True}, {"model__recurrent_size": 8}),
     "communication": (SHIFTS, {}, {"model__type": "communication", **RING}),
     "one-way messages": (SHIFTS, {}, {"model__type": "communication", "environment__max_neighbors": 1}),
+    "lossy ring": (SHIFTS, {}, {"model__type": "communication", **RING, **LOSSY}),
+    "moving": (DRIFTERS, {"away": 0.3}, MOVING),
+    "moving and lossy": (DRIFTERS, {"away": 0.3, "degree": 3}, MOVING | LOSSY),
+    "moving with memory": (DRIFTERS, {"away": 0.3}, MOVING | {"model__recurrent_size": 8}),
+    "moving attention": (DRIFTERS, {"away": 0.3}, MOVING | LOSSY | {"model__type": "attention"}),
+    "lossy vmas": (
+        "vmas.make_env",
+        {"scenario": "navigation", "continuous_actions": False},
+        {"model__type": "gnn", **LOSSY},
+    ),
     "attention": (SHIFTS, {}, {"model__type": "attention", **RING}),
     "gnn": (SHIFTS, {"continuous": True}, {"model__type": "gnn", **RING}),
     "padded": (f"{OTHERS}.Signals", {}, {}),
@@ -162,7 +179,7 @@ PARITY = {
     "vmas": ("vmas.make_env", {"scenario": "navigation"}, {}),
     "discrete vmas": ("vmas.make_env", {"scenario": "navigation", "continuous_actions": False}, {}),
 }
-SLOW = ("rllib", "vmas", "discrete vmas")
+SLOW = ("rllib", "vmas", "discrete vmas", "lossy vmas")
 
 
 @pytest.mark.slow
@@ -184,8 +201,29 @@ def test_deployed_actions_are_exactly_those_of_an_evaluation(case, mode, tmp_pat
             logged_actions(tmp_path, agent) == deployment.plant.env.spaces.own_array(index, actions).tolist()
         )
     assert list(summary.reward_by_agent.values()) == expected.returns[0].tolist()
-    assert (summary.fallbacks, summary.missed_messages) == ({}, 0)
-    assert bool(summary.learned_messages) == (settings.get("model__type") == "communication")
+    talks = settings.get("model__type") == "communication"
+    assert (summary.fallbacks, bool(summary.learned_messages)) == ({}, talks)
+    assert bool(summary.missed_messages) == (talks and "environment__message_loss" in settings)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("loss", "drop"), [(0.0, 0.4), (0.2, 0.4), (0.4, 0.1)])
+def test_links_between_processes_lose_the_larger_of_drop_and_message_loss(loss, drop, tmp_path, caplog):
+    config = make_config(DRIFTERS, {"degree": 4}, **MOVING, environment__message_loss=loss)
+    with deployed(config, make_policy(config), tmp_path, chaos=ChaosSpec(drop=drop)) as deployment:
+        summary = deployment.run(60)
+    assert summary.missed_messages / summary.learned_messages == pytest.approx(0.4, abs=0.05)
+    assert ("--chaos.drop: loses no more" in caplog.text) == (drop < loss)
+
+
+@pytest.mark.slow
+def test_later_lossy_episodes_are_those_of_an_evaluation(tmp_path):
+    config = make_config(DRIFTERS, {"away": 0.2}, **MOVING, **LOSSY, model__recurrent_size=8)
+    policy = make_policy(config)
+    expected = run_policy(policy, ForeignFactory.of(config.environment), 3, SEED)
+    with deployed(config, policy, tmp_path, agents_per_actor=2) as deployment:
+        summary = deployment.run(3 * LENGTH)
+    assert [episode["reward"] for episode in summary.episodes] == expected.reward.tolist()
 
 
 @pytest.mark.slow
@@ -421,7 +459,7 @@ def test_actors_that_exchange_messages_take_the_actions_of_evaluate(run, tmp_pat
     assert_actions_of_evaluate(run, tmp_path)
     summary = json.loads((tmp_path / "summary.json").read_text())
     (episode,) = summary["episodes"]
-    assert (summary["learned_messages"], summary["missed_messages"], episode["steps"]) == (8, 0, LENGTH)
+    assert (summary["learned_messages"], summary["missed_messages"], episode["steps"]) == (4, 0, LENGTH)
     assert f"mean return of {episode['return_per_agent']:.6g} per agent" in shown
     assert "Metrics:     gain 2\n" in shown
     events = EventAccumulator(str(tmp_path)).Reload()

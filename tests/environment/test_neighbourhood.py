@@ -5,7 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand, edge_delays
+from camac_dra.environment.mailbox import edge_delays
+from camac_dra.environment.observations.neighbourhood import NeighbourDemand, TopologyMailbox
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.topology import TopologyOptions
 
@@ -90,7 +91,7 @@ def test_message_delay_is_rounded_up_to_whole_steps(kind: str, size: int) -> Non
 
 def test_every_edge_has_its_own_delay() -> None:
     graph = Topology(["a", "b", "c"], [("a", "b", 1.0), ("a", "c", 2.0), ("b", "c", 0.0)])
-    mailbox = Mailbox(graph, 1, 1, delay=1.0, loss=0.0)
+    mailbox = TopologyMailbox(graph, 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
     shown = []
     for time in range(4):
@@ -112,7 +113,7 @@ def test_edges_with_weight_above_one_delay_messages_by_at_least_one_step() -> No
 
 def test_adding_a_neighbour_keeps_the_messages_already_received() -> None:
     graph = Topology(["a", "b", "c"], [("a", "b", 1.0)])
-    mailbox = Mailbox(graph, 1, 1, delay=1.0, loss=0.0)
+    mailbox = TopologyMailbox(graph, 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
     shown = []
     for time in range(8):
@@ -129,8 +130,10 @@ def test_adding_a_neighbour_keeps_the_messages_already_received() -> None:
 
 def test_mailbox_keeps_the_nearest_neighbours_and_pads_with_zeros() -> None:
     graph = Topology(["a", "b", "c", "d"], [("a", "b", 0.9), ("a", "c", 0.2), ("a", "d", 0.3)])
-    mailbox = Mailbox(graph, 1, 1, delay=0.0, loss=0.0, max_neighbors=2)
-    np.testing.assert_array_equal(mailbox.known, [[True, True], [True, False], [True, False], [True, False]])
+    mailbox = TopologyMailbox(graph, 1, 1, delay=0.0, loss=0.0, max_neighbors=2)
+    np.testing.assert_array_equal(
+        mailbox.index >= 0, [[True, True], [True, False], [True, False], [True, False]]
+    )
     rows = np.array([[[1.0], [2.0], [3.0], [4.0]]])
     heard = mailbox.exchange(rows, np.random.default_rng(0))[0, :, :, 0]
     np.testing.assert_array_equal(heard, [[3, 4], [1, 0], [1, 0], [1, 0]])
@@ -139,7 +142,7 @@ def test_mailbox_keeps_the_nearest_neighbours_and_pads_with_zeros() -> None:
 @pytest.mark.parametrize("delay", [0.0, 2.0])
 def test_previous_message_is_kept_if_a_new_one_is_lost(delay: float) -> None:
     graph = topology("ring", 20)
-    mailbox = Mailbox(graph, 2, 1, delay, loss=0.3)
+    mailbox = TopologyMailbox(graph, 2, 1, delay, loss=0.3)
     rng = np.random.default_rng(0)
     late = int(delay)
     before = np.zeros((2, 20, 2))
@@ -166,7 +169,7 @@ def test_neighbour_demand_is_zero_if_all_messages_are_lost() -> None:
 
 
 def test_new_episode_clears_the_mailbox() -> None:
-    mailbox = Mailbox(topology("ring", 5), 1, 1, delay=1.0, loss=0.0)
+    mailbox = TopologyMailbox(topology("ring", 5), 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
     for _ in range(3):
         mailbox.exchange(np.ones((1, 5, 1)), rng)

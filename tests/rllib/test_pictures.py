@@ -111,7 +111,7 @@ def test_script_learns_from_pictures_and_its_checkpoint_acts_alike(
     assert policy.team is not None
     pictures = np.random.default_rng(0).integers(256, size=(2, *shape), dtype=np.uint8)
     logits = module.forward_inference({Columns.OBS: torch.from_numpy(pictures)})[Columns.ACTION_DIST_INPUTS]
-    saved = policy.actors[0](torch.from_numpy(policy.team.network_inputs(pictures[None])[0]))
+    saved = policy.actors[0](torch.from_numpy(policy.team.features(pictures[None])[0]))
     torch.testing.assert_close(saved.t(), logits)
     assert main(["evaluate", "--checkpoint", str(tmp_path / "saved"), "--trust", "--episodes", "2"]) == 0
 

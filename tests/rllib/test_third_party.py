@@ -15,6 +15,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.ppo import PPOConfig
 from ray.rllib.connectors.env_to_module import FlattenObservations, MeanStdFilter
+from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv
 from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole, MultiAgentPendulum
 from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
 from ray.tune import register_env
@@ -22,11 +23,12 @@ from ray.tune import register_env
 from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.models import load_policy
-from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, network_spec, save_policies
+from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, RLlibEnvironment, network_spec, save_policies
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from tests.environment.drifters import Drifters, first_heard
 from tests.environment.rllib_apis import TWO, Matching, Scripted
 
 pytestmark = [
@@ -271,3 +273,44 @@ def test_rllibs_default_network_is_refused_if_it_would_choose_padding() -> None:
 def test_auctions_refuse_other_environments() -> None:
     with pytest.raises(ConfigurationError, match="PPOAuctions needs RLlibEnvironment"):
         PPOAuctions().environment(Matching).validate()
+
+
+def make_drifters(config):
+    return ParallelPettingZooEnv(Drifters(**config))
+
+
+def drifting_script(topology, kind="communication", **channel):
+    register_env("drifters", make_drifters)
+    return (
+        PPOArrays()
+        .environment("drifters", env_config={"degree": 1})
+        .topology(topology, max_neighbors=1, **channel)
+        .multi_agent(policies={"shared"}, policy_mapping_fn=lambda *_, **__: "shared")
+        .rl_module(rl_module_spec=network_spec(type=kind, hidden_sizes=[16]))
+        .env_runners(num_env_runners=0, num_envs_per_env_runner=2)
+        .training(train_batch_size_per_learner=400, minibatch_size=100, num_epochs=2, lr=0.01, gamma=0.0)
+        .debugging(seed=0)
+    )
+
+
+@pytest.mark.parametrize("topology", ["simulator", first_heard])
+def test_script_learns_from_moving_neighbours_and_saves_its_channel(topology, tmp_path, ray_cluster):
+    algorithm = drifting_script(topology, message_loss=0.2).build_algo()
+    for _ in range(8):
+        algorithm.train()
+    save_policies(algorithm, tmp_path / "saved")
+    algorithm.stop()
+    options = f"--trust --environment.max_episode_length 10 --json {tmp_path / 'result.json'}"
+    assert main(["evaluate", "--checkpoint", str(tmp_path / "saved"), *options.split()]) == 0
+    rows = json.loads((tmp_path / "result.json").read_text())["rows"]
+    returns = {row["name"]: row["return_per_agent"]["estimate"] for row in rows}
+    assert 9.6 > returns["trained"] > 8.4 > 6.0 > returns["no_messages"]
+
+
+def test_script_with_an_unusable_topology_is_refused():
+    with pytest.raises(ConfigurationError, match="message_loss: must be a number from 0 to 1"):
+        drifting_script("ring", message_loss=2)
+    with pytest.raises(ConfigurationError, match="topology: needs network_spec with the type attention"):
+        drifting_script("ring", "actor_critic").validate()
+    with pytest.raises(ConfigurationError, match="For a built-in problem, set it in env_config"):
+        drifting_script("ring").environment(RLlibEnvironment).validate()

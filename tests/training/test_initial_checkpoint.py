@@ -75,7 +75,7 @@ def outputs(policy, agent):
     team = policy.team
     index = team.agent_ids.index(agent)
     demands = np.linspace(0, 20, 7, dtype="f").reshape(-1, 1, 1)
-    inputs = torch.from_numpy(team.network_inputs(demands, np.array([index])))
+    inputs = torch.from_numpy(team.features(demands, np.array([index])))
     return policy.actors[team.assignment[index]](inputs[:, 0]).detach()
 
 

@@ -216,8 +216,9 @@ def test_all_ways_of_acting_agree_with_training(trained):
         view.reset(0)
         for _ in range(20):
             expected = policy.actions(view.observations, masks=view.action_masks)
-            rows = policy.team.network_inputs(view.env.observations, present=view.present)
-            assert np.array_equal(rows, view.observations)
+            rows = view.observations
+            batch = policy.actions(view.env.observations, masks=view.action_masks, present=view.present)
+            assert np.array_equal(batch, expected)
             assert np.array_equal(policy.actions_in(view.env), expected)
             _, observations, _ = view.own_views()[0]
             acting = {name: observations[name] for name in np.array(view.agent_ids)[view.present[0]]}
@@ -302,14 +303,6 @@ def test_neighbours_that_are_never_heard_are_reported(tmp_path, caplog, settings
 def test_edges_in_a_complete_graph_are_reported(tmp_path, caplog):
     check_training_setup(secrets(tmp_path, environment__topology="fully_connected"))
     assert "edges: this list has no effect with environment.topology 'fully_connected'" in caplog.text
-
-
-@pytest.mark.parametrize("name", ["message_delay", "message_loss"])
-def test_delay_and_loss_are_refused(tmp_path, name):
-    with pytest.raises(
-        ConfigurationError, match=rf"environment\.{name}: must be 0 with environment\.factory"
-    ):
-        secrets(tmp_path, **{f"environment__{name}": 0.5})
 
 
 @pytest.mark.parametrize(("game", "reason"), [("Lamps", "is a picture"), ("Nim", "one player")])

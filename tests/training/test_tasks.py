@@ -34,6 +34,11 @@ ALLOWED = {
         "problem.competitive is False",
         "problem.competitive or (_sums_to_zero(first) and _is_zero_sum(factory))",
     ],
+    # Environments are built without a probe, yet opponents must not hear each other.
+    "evaluation/tasks/third_party.py": [
+        "problem.observes_neighbours and bool(find_sides(problem))",
+        "bool(find_sides(problem))",
+    ],
     # Episodes keep a ledger if there are prices to record, with or without a task.
     "evaluation/episodes.py": ["section.dynamics.has_price_trace"],
     # The training data of a priced task may lack prices.

@@ -60,6 +60,11 @@ SMALL = {
 # What a setting needs, if a dotted path alone is not valid.
 VALUES: dict[str, dict[str, Any]] = {
     "environment.baselines": {"environment.baselines": [NAME], "environment.factory": "CartPole-v1"},
+    "environment.topology": {
+        "environment.topology": NAME,
+        "environment.factory": "CartPole-v1",
+        "model.type": "attention",
+    },
     "model.body": {"model.body": NAME, "model.type": "market"},
 }
 # The schema has no other settings that name code; see tests/models/test_code_in_settings.py.

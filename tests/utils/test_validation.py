@@ -35,7 +35,11 @@ GRAPH = {"environment": {"observation_type": "graph"}}
         ("environment.message_loss", float("nan"), "must be a number from 0 to 1, got nan"),
         ("environment.message_loss", 1.5, "must be a number from 0 to 1, got 1.5"),
         ("environment.topology", "rign", "must be one of .*, got 'rign'. Did you mean 'ring'?"),
-        ("environment.topology", "xyz", "must be one of fully_connected, .*, graphml, edges, got 'xyz'"),
+        (
+            "environment.topology",
+            "xyz",
+            "must be one of fully_connected, .*, edges, simulator or .*, got 'xyz'",
+        ),
         ("environment.reward_fn", 3, "must be a string or null, got 3"),
         ("environment.constraints.access.cpu.0", 1, "must be a list"),
         ("environment.constraints.access", {"cpu": [1.5]}, "a string that is not empty, got 1.5"),

@@ -11,6 +11,7 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.environment.finite import FLOAT32_MAX
 from camac_dra.environment.foreign.values import describe_value, to_real_array
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -20,6 +21,7 @@ COMMON = "__common__"  # RLlib's key for the infos that belong to no agent
 MERGED_STEPS = "__steps__"  # lists the infos of each step, if several of the simulator's count as one
 _SETTING = "environment.metrics"
 _MAX_LISTED_KEYS = 50
+_PLAIN_NUMBERS = frozenset((bool, int, float, np.int64, np.float32, np.float64))  # need no conversion
 
 
 class InfoMetrics:
@@ -45,6 +47,8 @@ class InfoMetrics:
         self.by_agent = np.full((num_envs, len(reductions), len(agents)), np.nan)
         self._reductions = list(reductions.values())
         self._sources = [*agents, COMMON]
+        self._positions = {name: position for position, name in enumerate(self._sources)}
+        self._accumulates = np.repeat([how != "last" for how in self._reductions], len(self._sources))
         self._totals = np.zeros((num_envs, len(reductions), len(self._sources)))
         self._counts = np.zeros(self._totals.shape, int)
         self.seen: set[Hashable] = set()
@@ -69,20 +73,35 @@ class InfoMetrics:
                 self._add_step(envs, step_infos)
 
     def _add_step(self, envs: int | slice, infos: Mapping[Hashable, Any]) -> None:
-        common = {key: value for key, value in infos.items() if not self._holds_infos(key, value)}
-        if isinstance(infos.get(COMMON), Mapping):
-            common.update(infos[COMMON])
-        for source, info in enumerate([*map(infos.get, self._sources[:-1]), common]):
-            if not isinstance(info, Mapping):
-                continue
+        shape = self._totals[envs].shape[:-2]
+        cells, values = [], []  # positions in the flattened (K, N + 1) totals, and the values there
+        for source, info in self._by_source(infos).items():
             self.seen.update(info)
             for index, key in enumerate(self.keys):
                 if key in info:
-                    where = envs, index, source
-                    value = self._to_number(key, source, info[key], self._totals[where].shape)
-                    is_last = self._reductions[index] == "last"
-                    self._totals[where] = value if is_last else self._totals[where] + value
-                    self._counts[where] += 1
+                    value = info[key]
+                    is_plain = not shape and type(value) in _PLAIN_NUMBERS and abs(value) < FLOAT32_MAX
+                    values.append(value if is_plain else self._to_number(key, source, value, shape))
+                    cells.append(index * len(self._sources) + source)
+        if cells:
+            where = np.array(cells)
+            totals, counts = (array[envs].reshape(*shape, -1).T for array in (self._totals, self._counts))
+            totals[where[~self._accumulates[where]]] = 0.0
+            totals[where] += np.array(values, float)
+            counts[where] += 1
+
+    def _by_source(self, infos: Mapping[Hashable, Any]) -> dict[int, Mapping[Hashable, Any]]:
+        """Return the agents' infos and the common values, by their position in the sources."""
+        by_source: dict[int, Mapping[Hashable, Any]] = {}
+        common = {}
+        for key, value in infos.items():
+            if key in self._positions and (type(value) is dict or isinstance(value, Mapping)):
+                by_source[self._positions[key]] = value
+            else:
+                common[key] = value
+        last = self._positions[COMMON]
+        by_source[last] = {**common, **by_source.get(last, {})}
+        return by_source
 
     def finish(self, env_index: int) -> dict[str, float]:
         """Return the metrics of an episode that has just ended, named ``info/KEY``.
@@ -123,9 +142,6 @@ class InfoMetrics:
         self.by_agent[env_index, index] = np.nan
         self.by_agent[env_index, index, slice(None) if counts[-1] or is_total else sources] = values
         return float(values.mean())
-
-    def _holds_infos(self, key: Hashable, value: Any) -> bool:
-        return isinstance(value, Mapping) and key in self._sources
 
     def _to_number(self, key: str, source: int, value: Any, shape: tuple[int, ...]) -> np.ndarray:
         """Return ``value`` as an array of ``shape``. None becomes NaN, which a later value may replace."""

@@ -6,12 +6,15 @@ import math
 from collections.abc import Callable, Sequence
 
 import torch
+from torch import nn
 
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import MLP, Seed, linear, make_generator, split_entities
 from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
+
+_MAX_GROWTH = 4  # of the activations that `attend_once` may hold, relative to a key for each entity
 
 
 class AttentionNetwork(EntityModel):
@@ -86,9 +89,15 @@ class AttentionNetwork(EntityModel):
         """
         keys = queries if keys is None else keys
         values = keys if values is None else values
-        context, weights = attend(
-            self.query(queries), self.key(keys), self.value(values), self.num_heads, mask
-        )
+        query = self.query(queries)
+        if (
+            values is keys
+            and mask is not None
+            and query.shape[:-1] == (*mask.shape[:-1], 1) == (len(keys), 1)
+        ):
+            context, weights = attend_once(query, keys, self.key, self.value, self.num_heads, mask)
+        else:
+            context, weights = attend(query, self.key(keys), self.value(values), self.num_heads, mask)
         self._weights = weights.detach()
         result = self.attended(context)
         if self.mixer is not None:
@@ -134,3 +143,32 @@ def attend(
         visible = mask[..., None, None, :]
         weights = logits.masked_fill(~visible, MASKED_LOGIT).softmax(-1) * visible
     return (weights @ value).transpose(-3, -2).flatten(-2), weights
+
+
+def attend_once(
+    query: torch.Tensor,
+    entities: torch.Tensor,
+    key: nn.Linear,
+    value: nn.Linear,
+    heads: int,
+    mask: torch.Tensor,
+) -> tuple[torch.Tensor, torch.Tensor]:
+    """Return `attend` of one query (B, 1, W) to the ``key`` and ``value`` layers' outputs for (B, E, C).
+
+    Both layers are linear, so the query is projected back onto an entity's C numbers, and only their weighted
+    mean becomes a value. With the batch as the last axis, this is several times as fast as B small products.
+    """
+    is_linear = type(key) is type(value) is nn.Linear and entities.ndim == 3
+    if not is_linear or heads * entities.shape[-1] > _MAX_GROWTH * query.shape[-1]:
+        return attend(query, key(entities), value(entities), heads, mask)
+    by_head = query[:, 0].t().unflatten(0, (heads, -1)) / math.sqrt(query.shape[-1] // heads)  # (heads, D, B)
+    projected = key.weight.unflatten(0, (heads, -1)).mT @ by_head  # (heads, C, B)
+    offset = key.bias.view(heads, 1, -1) @ by_head  # it cancels, but parallel learners need every gradient
+    columns = entities.permute(1, 2, 0).contiguous()  # (E, C, B)
+    visible = mask.t().contiguous()  # (E, B)
+    logits = (projected[:, None] * columns).sum(2) + offset  # (heads, E, B)
+    weights = logits.masked_fill(~visible, MASKED_LOGIT).softmax(1) * visible
+    mean = (weights[:, :, None] * columns).sum(1)  # (heads, C, B)
+    context = (value.weight.unflatten(0, (heads, -1)) @ mean).flatten(0, 1)
+    context = context + value.bias[:, None] * visible.any(0)
+    return context.t()[:, None], weights.permute(2, 0, 1)[:, :, None]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 
@@ -12,9 +11,8 @@ from torch import nn
 from torch.nn import functional
 
 from camac_dra.models.actor import Actor
-from camac_dra.models.base import EntityModel, has_own_forward
+from camac_dra.models.base import EntityModel
 from camac_dra.models.deciding import Audience, Decider, Heard, Prepared
-from camac_dra.models.distributions import MASKED_LOGIT
 from camac_dra.models.layers import (
     HIDDEN_GAIN,
     MLP,
@@ -23,11 +21,10 @@ from camac_dra.models.layers import (
     make_generator,
     split_entities,
 )
-from camac_dra.models.networks.attention import attend
+from camac_dra.models.networks.attention import attend_once
 from camac_dra.utils.errors import ConfigurationError, check_integer
 
 _ENCODER_SIZE = 64  # units of the encoder's hidden layer
-_MANY_MESSAGES = 64  # per agent; with fewer, deployed agents round exactly as in training
 
 
 class CommunicationNetwork(EntityModel):
@@ -95,7 +92,7 @@ class CommunicationNetwork(EntityModel):
     def encode(self, rows: torch.Tensor) -> torch.Tensor:
         """Encode each agent's features (..., F) as a message (..., C) of values between -1 and 1."""
         hidden, last = self.encoder
-        return functional.softsign(last(functional.relu(hidden(rows))))
+        return functional.softsign(last(hidden(rows).relu_()))
 
     # Receiving
 
@@ -109,27 +106,8 @@ class CommunicationNetwork(EntityModel):
         """
         messages = messages.masked_fill(~mask[..., None], 0.0)  # empty slots may hold NaN
         query = self.query(rows)[:, None]
-        context, _ = attend(query, self.key(messages), self.value(messages), self.num_heads, mask)
-        return self._mix(rows, context[:, 0])
-
-    def _forward_with_many(
-        self, rows: torch.Tensor, messages: torch.Tensor, mask: torch.Tensor
-    ) -> torch.Tensor:
-        """Return `forward`, up to rounding, without a key and a value for each pair of agents.
-
-        Both are linear in the message, so the query is projected back onto the C numbers of a message, and
-        only the weighted mean of the messages becomes a value. The key's bias cancels in the softmax. Empty
-        slots must be finite.
-        """
-        key, value = (layer.weight.unflatten(0, (self.num_heads, -1)) for layer in (self.key, self.value))
-        query = self.query(rows).unflatten(1, (self.num_heads, -1))  # (B, heads, width / heads)
-        projected = torch.einsum("bhw,hwc->bhc", query, key) / math.sqrt(query.shape[-1])
-        weights = (projected @ messages.mT).masked_fill_(~mask[:, None], MASKED_LOGIT).softmax(-1)
-        context = torch.einsum("bhc,hwc->bhw", weights @ messages, value).flatten(1) + self.value.bias
-        return self._mix(rows, context * mask.any(1, keepdim=True))
-
-    def _mix(self, rows: torch.Tensor, context: torch.Tensor) -> torch.Tensor:
-        result = self.mixer(torch.cat([rows, context], dim=-1))
+        context, _ = attend_once(query, messages, self.key, self.value, self.num_heads, mask)
+        result = self.mixer(torch.cat([rows, context[:, 0]], dim=-1))
         return result if self.output is None else self.output(result)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
@@ -138,7 +116,13 @@ class CommunicationNetwork(EntityModel):
         ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
         entities, mask = split_entities(observations, self.input_size)
-        return self(entities[:, 0], self.encode(entities[:, 1:]), mask[:, 1:])
+        senders, is_heard = entities[:, 1:], mask[:, 1:]
+        if not torch.is_grad_enabled():  # an exported graph needs fixed shapes
+            return self(entities[:, 0], self.encode(senders.contiguous()), is_heard)
+        links = is_heard.nonzero(as_tuple=True)
+        encoded = self.encode(senders[links])
+        messages = encoded.new_zeros(*is_heard.shape, encoded.shape[-1]).index_put(links, encoded)
+        return self(entities[:, 0], messages, is_heard)
 
     def make_decider(self, actor: Actor) -> Decider:
         """Return `outputs`, split into sending and receiving."""
@@ -166,8 +150,5 @@ class _MessageDecider:
         messages, mask = (
             torch.as_tensor(part, device=features.device) for part in (heard.messages, heard.mask)
         )
-        network = self.network
-        has_many = mask.shape[-1] >= _MANY_MESSAGES and not has_own_forward(network, CommunicationNetwork)
-        forward = network._forward_with_many if has_many else network
-        outputs = forward(features.flatten(0, 1), messages.flatten(0, 1), mask.flatten(0, 1))
+        outputs = self.network(features.flatten(0, 1), messages.flatten(0, 1), mask.flatten(0, 1))
         return outputs.unflatten(0, features.shape[:2]).cpu().numpy()

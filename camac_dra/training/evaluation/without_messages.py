@@ -25,9 +25,9 @@ class WithoutMessages(JointPolicy):
         """Return the ablation of ``policy``, or None if its agents hear nobody."""
         if not isinstance(policy, JointPolicy) or policy.team is None or policy.config is None:
             return None
-        problem = policy.config.environment
-        has_rows = problem.observation_type == "graph" if problem.factory is None else policy.team.neighbours
-        has_neighbours = has_rows and policy.team.observation_shape[0] > 1
+        team = policy.team
+        is_built_in_graph = team.resources and policy.config.environment.observation_type == "graph"
+        has_neighbours = (team.neighbours or is_built_in_graph) and team.observation_shape[0] > 1
         if not has_neighbours and (policy.audience != "everyone" or policy.forecasts):
             return None
         return cls(policy.actors, policy.team, policy.config, policy.action_mode)

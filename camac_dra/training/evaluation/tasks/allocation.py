@@ -77,6 +77,14 @@ class AllocationTask(Task):
         env.set_rewards_by_resource(bool(training.factored_credit))
         return env
 
+    def check_new_run(self) -> None:
+        """Reject one-way links, over which these agents would hear each other in both directions."""
+        problem = self.config.environment
+        if problem.topology == "graphml":
+            from camac_dra.environment.graphs import check_two_way  # loads NetworkX
+
+            check_two_way(problem.topology_options.file, problem.agent_ids)
+
     @cached_property
     def fixed_scalars(self) -> dict[str, float]:
         """The number of links, if the agents read their neighbours' rows."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from camac_dra.environment.heuristic import Heuristic, RequestPolicy
     from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
     from camac_dra.models.acting import JointPolicy
+    from camac_dra.models.team import PolicyMapping
     from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
     from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.result import ComparisonResult
@@ -64,6 +65,17 @@ class Task(ABC):
         Raises:
             ConfigurationError: the environment cannot be created, or does not suit the settings.
         """
+
+    def env_factory(self, team: PolicyMapping | None) -> Callable[..., VectorMultiAgentEnvironment]:
+        """Return `make_env` for a run whose agents are those of ``team``, if they are known yet."""
+        return self.make_env
+
+    def resumed_with(self, team: PolicyMapping) -> Config:
+        """Return the configuration for the agents of a checkpoint."""
+        return self.config
+
+    def check_new_run(self) -> None:  # noqa: B027
+        """Raise `ConfigurationError` for settings that only a stored run may keep."""
 
     @property
     def fixed_scalars(self) -> dict[str, float]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
 from dataclasses import replace
 from functools import cached_property, partial
@@ -70,6 +70,14 @@ class ThirdPartyTask(Task):
             team_reward=config.training.team_reward,
             picture=Picture.of(env.single_observation_space) if config.reads_pictures else None,
         )
+
+    def env_factory(self, team: PolicyMapping | None) -> Callable[..., TrainingView]:
+        """Return `make_env` with the graph of ``team``."""
+        return partial(self.make_env, team=team)
+
+    def resumed_with(self, team: PolicyMapping) -> Config:
+        """Keep the agents in the order of ``team``. With a factory, their names are never saved."""
+        return self.config.with_value("environment.agent_names", list(team.agent_ids))
 
     def check_env(self, env: Any) -> None:
         """Reject models that cannot learn a turn-based game, and try a reset."""
