@@ -11,9 +11,11 @@ import time
 
 import pytest
 
+from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.third_party.foreign import run_policy
 from camac_dra.utils.config.config_loader import build_config
 from tests.cluster.depot import write_depot
 from tests.cluster.jobs import (
@@ -319,6 +321,26 @@ def test_orders_on_three_nodes_exchange_their_notes(cluster):
     assert (summary["learned_messages"], summary["missed_messages"], summary["fallbacks"]) == (12, 0, {})
     agents = load_policy(cluster.home() / PROJECT / "runs" / "talking")
     assert summary["episodes"][0]["makespan"] == evaluate(agents, config.held_out(), 1, 0).means()["makespan"]
+
+
+def test_cars_on_three_nodes_hear_their_moving_neighbours(cluster):
+    shutil.copytree(ROOT / "examples", cluster.home() / PROJECT / "examples", dirs_exist_ok=True)
+    short_run = {"training.num_episodes": 8, "training.total_envs": 4, "training.evaluation_episodes": 1}
+    config = build_config(ROOT / "examples" / "junction.yaml", short_run | {"environment.message_loss": 0.1})
+    copy_trained_run(cluster, 1, "junction", config)
+    options = "--trust --agents_per_actor 4 --steps 100000 --action_mode most_likely"
+    with Deploy(cluster, options, run="junction") as deploy:
+        deploy.undisturbed()
+        assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
+        eventually(lambda: (deploy.folder / "decisions.csv").read_text().count("\n") > 1000)
+        deploy.signal("TERM")
+        summary = deploy.summary()
+    assert summary["fallbacks"] == {}
+    assert summary["learned_messages"] > 4 * summary["missed_messages"] > 0
+    cars = load_policy(cluster.home() / PROJECT / "runs" / "junction")
+    cars.action_mode = "most_likely"
+    expected = run_policy(cars, ForeignFactory.of(config.environment), 1, config.training.evaluation_seed)
+    assert summary["episodes"][0]["reward"] == pytest.approx(expected.reward[0])
 
 
 def test_users_agents_travel_to_three_nodes_and_message_each_other(cluster):

@@ -459,7 +459,7 @@ def test_actors_that_exchange_messages_take_the_actions_of_evaluate(run, tmp_pat
     assert_actions_of_evaluate(run, tmp_path)
     summary = json.loads((tmp_path / "summary.json").read_text())
     (episode,) = summary["episodes"]
-    assert (summary["learned_messages"], summary["missed_messages"], episode["steps"]) == (4, 0, LENGTH)
+    assert (summary["learned_messages"], summary["missed_messages"], episode["steps"]) == (3, 0, LENGTH)
     assert f"mean return of {episode['return_per_agent']:.6g} per agent" in shown
     assert "Metrics:     gain 2\n" in shown
     events = EventAccumulator(str(tmp_path)).Reload()

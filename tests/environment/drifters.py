@@ -16,7 +16,8 @@ class Drifters(ParallelEnv):
     Each lists ``degree`` others at random, also absent ones. ``listed`` replaces the last agent's list.
     """
 
-    def __init__(self, count=5, degree=2, away=0.0, listed=None, in_infos=True):
+    def __init__(self, count=5, degree=2, away=0.0, listed=None, in_infos=True, length=None):
+        self.length = length
         self.possible_agents = [f"d{index}" for index in range(count)]
         self.degree, self.away, self.listed, self.in_infos = degree, away, listed, in_infos
 
@@ -35,7 +36,7 @@ class Drifters(ParallelEnv):
         self.time += 1
         observations, infos = self.observe()
         terminated = {name: name not in self.agents for name in {*rewards, *self.agents}}
-        return observations, rewards, terminated, dict.fromkeys(terminated, False), infos
+        return observations, rewards, terminated, dict.fromkeys(terminated, self.time == self.length), infos
 
     def observe(self):
         names, rng = self.possible_agents, self.rng
@@ -55,7 +56,7 @@ class Drifters(ParallelEnv):
 
 
 def first_heard(env, agent):
-    return iter(env.heard[agent][:1])
+    return iter(getattr(env, "par_env", env).heard[agent][:1])  # also in RLlib's wrapper
 
 
 def broken(env, agent):

@@ -25,6 +25,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.run import main
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
+from tests.environment.drifters import DRIFTERS
 from tests.models.test_agent_spaces import RandomObservationEnv
 
 pytestmark = pytest.mark.slow
@@ -135,6 +136,25 @@ def nested_inputs(name, observations):
         f"{name}.pair.0": np.array([entry["pair"][0] for entry in observations]),
         f"{name}.pair.1": np.array([entry["pair"][1] for entry in observations]),
     }
+
+
+def test_moving_neighbours_with_memory(tmp_path):
+    environment = {"factory": DRIFTERS, "max_episode_length": 5, "topology": "simulator", "max_neighbors": 2}
+    model = {"type": "communication", "recurrent_size": 4}
+    checkpoint = stored(tmp_path, build_config({"environment": environment, "model": model}))
+    assert export(checkpoint, tmp_path / "policy.onnx") == 0
+    rng = np.random.default_rng(0)
+    rows, present = rng.normal(0.0, 3.0, (ROWS, 3, 3)).astype(np.float32), rng.random((ROWS, 2)) < 0.7
+    inputs = {"observation": rows[:, 0], "neighbours": rows[:, 1:], "present": present}
+    inputs |= {"action_mask": np.ones((ROWS, 2), bool), "state": np.zeros((ROWS, 4), np.float32)}
+    [[_, states]], metadata = run(tmp_path / "policy.onnx", inputs)
+    assert "neighbours" not in metadata
+    policy = load_policy(checkpoint)
+    for (own, *heard), is_present, state in zip(rows[:50], present, states, strict=False):
+        others = {name: row for name, row, flag in zip(("d3", "d1"), heard, is_present, strict=True) if flag}
+        policy.reset()
+        policy.act(own, "d0", neighbours=others, senders=["d3", "d1"])
+        np.testing.assert_allclose(policy.memory[0, 0], state, atol=1e-5)
 
 
 def test_dicts_masks_ids_and_neighbours(tmp_path, capsys):

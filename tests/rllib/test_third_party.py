@@ -23,7 +23,15 @@ from ray.tune import register_env
 from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.models import load_policy
-from camac_dra.rllib import APPOArrays, PPOArrays, PPOAuctions, RLlibEnvironment, network_spec, save_policies
+from camac_dra.rllib import (
+    APPOArrays,
+    ObservationScaling,
+    PPOArrays,
+    PPOAuctions,
+    RLlibEnvironment,
+    network_spec,
+    save_policies,
+)
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
@@ -283,7 +291,8 @@ def drifting_script(topology, kind="communication", **channel):
     register_env("drifters", make_drifters)
     return (
         PPOArrays()
-        .environment("drifters", env_config={"degree": 1})
+        .environment("drifters", env_config={"degree": 1, "length": 10})
+        .callbacks(ObservationScaling)
         .topology(topology, max_neighbors=1, **channel)
         .multi_agent(policies={"shared"}, policy_mapping_fn=lambda *_, **__: "shared")
         .rl_module(rl_module_spec=network_spec(type=kind, hidden_sizes=[16]))

@@ -419,6 +419,7 @@ class CheckedEnvironment:
 
         An agent without a new observation keeps its old one. PettingZoo allows keys that name no agent.
         """
+        self._check_complete(acting, cut)
         may_be_plain = self._spaces.keeps_observations and not (self.masked_agents or self._mask_method)
         if not may_be_plain or self._common_masks() or not self._copy_observations():
             self._convert_observations(acting, cut)
@@ -427,12 +428,17 @@ class CheckedEnvironment:
             self.neighbours = self._reader.read(self.infos, acting, cut)
 
     def _copy_observations(self) -> bool:
-        """Store the observations and return True if every agent has one in the common format, and no mask."""
+        """Store the observations and return True if all are in the common format, and have no mask."""
         rows = self.rows
         shape = rows.shape[1:]
-        for name, index in self._index.items():
-            value = self.observations.get(name)
-            if type(value) is not np.ndarray or value.dtype != rows.dtype or value.shape != shape:
+        for name, value in self.observations.items():
+            index = self._index.get(name)
+            if (
+                index is None
+                or type(value) is not np.ndarray
+                or value.dtype != rows.dtype
+                or value.shape != shape
+            ):
                 return False
             if mask_entries(self.infos.get(name)):
                 return False
@@ -441,7 +447,6 @@ class CheckedEnvironment:
 
     @np.errstate(over="ignore")  # a number beyond float32 is rejected afterwards
     def _convert_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
-        self._check_complete(acting, cut)
         needed = {*acting, *cut}
         unmasked = []
         for name, observation in self.observations.items():

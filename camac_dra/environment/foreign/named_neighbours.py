@@ -13,7 +13,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign.gymnasium_envs import TupleEnvironment
+from camac_dra.environment.foreign.gymnasium_envs import GymnasiumEnvironment, TupleEnvironment
 from camac_dra.environment.foreign.values import describe_value
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema.topology import num_slots
@@ -34,7 +34,7 @@ class NeighbourReader:
 
     def __init__(self, source: NeighbourSource, env: Any, names: Sequence[Hashable]) -> None:
         self._source = source
-        self._env = env
+        self._env = env.env if isinstance(env, GymnasiumEnvironment) else env  # as the factory returned it
         self._index = {name: index for index, name in enumerate(names)}
         self._has_one_info = isinstance(env, TupleEnvironment)
         if self._has_one_info:  # the simulator knows its agents by position
