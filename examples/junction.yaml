@@ -11,17 +11,18 @@ environment:
 model:
   type: communication
   message_size: 16
-  attention_width: 32
-  num_heads: 2
   hidden_sizes: [64, 64]
   activation: relu
-  learning_rate: 0.004
-  gamma: 0.9
+  learning_rate: 0.006
+  gamma: 0.91  # a lower one makes the cars more careful, and slower
 training:
   num_episodes: 8000
   total_envs: 64
   fragment_length: 40
   batch_size: 1024
   num_epochs: 2
-  gae_lambda: 0.8
+  gae_lambda: 0.7
+  entropy_coeff: 0.015
+  normalize_observations: false  # they are small already, and rarely visited cells would be magnified
+  evaluation_interval: 25
   evaluation_episodes: 100
