@@ -13,10 +13,10 @@ model:
   message_size: 16
   hidden_sizes: [64, 64]
   activation: relu
-  learning_rate: 0.006
-  gamma: 0.91  # a lower one makes the cars more careful, and slower
+  learning_rate: 0.002  # at three times as much, the cars can stop exploring too early
+  gamma: 0.92  # a lower one makes the cars more careful, and slower
 training:
-  num_episodes: 8000
+  num_episodes: 6400
   total_envs: 64
   fragment_length: 40
   batch_size: 1024
@@ -24,5 +24,5 @@ training:
   gae_lambda: 0.7
   entropy_coeff: 0.015
   normalize_observations: false  # they are small already, and rarely visited cells would be magnified
-  evaluation_interval: 25
+  evaluation_interval: 20
   evaluation_episodes: 100

@@ -44,13 +44,14 @@ ROOT = Path(__file__).resolve().parents[2]
 JUNCTION = ROOT / "examples" / "junction.yaml"
 RADIO = ROOT / "experiments" / "simulators" / "radio.yaml"
 LOSS = "environment.message_loss"
+CAREFUL = {LOSS: 0.1, "model.gamma": 0.88}
 TEST_SEED = 2_000_000  # neither training nor validation plays these episodes
 COMMANDS: dict[str, tuple[Path, dict[str, Any]]] = {
     "own": (JUNCTION, {}),
     "rllib": (JUNCTION, {"training.trainer": "rllib"}),
     "silent": (JUNCTION, {"model.type": "actor_critic"}),
-    "lossy": (JUNCTION, {LOSS: 0.1}),
-    "memory": (JUNCTION, {LOSS: 0.1, "model.recurrent_size": 64}),
+    "lossy": (JUNCTION, CAREFUL),
+    "memory": (JUNCTION, CAREFUL | {"model.recurrent_size": 32}),
     "radio": (RADIO, {}),
     "radio_silent": (RADIO, {"model.type": "actor_critic"}),
 }
