@@ -13,7 +13,7 @@ model:
   message_size: 16
   hidden_sizes: [64, 64]
   activation: relu
-  learning_rate: 0.002  # at three times as much, the cars can stop exploring too early
+  learning_rate: 0.002  # at 0.006, the cars can stop exploring too early
   gamma: 0.92  # a lower one makes the cars more careful, and slower
 training:
   num_episodes: 6400

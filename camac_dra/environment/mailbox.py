@@ -53,8 +53,8 @@ class Mailbox:
     """Holds the latest message that each agent has received from each of its neighbours.
 
     If a message is lost, the receiver keeps the previous one for as long as the sender remains its neighbour.
-    A new link behaves as if it had always existed: with a delay of 3 steps, it at once delivers the message
-    that was sent 3 steps ago. Time and memory are proportional to the number of links.
+    A new link behaves as if it had always existed: with a delay of 3 steps, it immediately delivers the
+    message that was sent 3 steps ago. Time and memory grow with the number of links.
 
     Attributes:
         sent: (D, B, N, F) ring buffer of the latest messages, indexed by their step modulo D.
@@ -127,18 +127,18 @@ class Mailbox:
         self.sent[cells] = messages
         self.sent_at[cells] = np.where(present, steps[:, None], NOTHING)
 
-    def receive(self, steps: np.ndarray, delay: np.ndarray | int, lost: np.ndarray | None) -> np.ndarray:
-        """Deliver the messages that were sent ``delay`` (n, M) steps ago, and return `messages`.
+    def receive(self, steps: np.ndarray, delay: np.ndarray, lost: np.ndarray | None) -> np.ndarray:
+        """Deliver the messages that were sent ``delay`` ([B,] n, M) steps ago, and return `messages`.
 
-        If the due message has not been posted yet, the one before it may take its place. A second call for
-        the same ``steps`` (B,) changes nothing.
+        A second call for the same ``steps`` (B,) changes nothing.
         """
         depth, num_envs, size = self.sent_at.shape
         due = steps[:, None, None] - delay
         cells = (due % depth * num_envs + np.arange(num_envs)[:, None, None]) * size + self.senders
         sent_at = self.sent_at.take(cells)
-        arrives = (self.senders >= 0) & (sent_at > self.received_from) & (due - 1 <= sent_at)
-        arrives &= sent_at <= due if lost is None else (sent_at <= due) & ~lost
+        arrives = (self.senders >= 0) & (sent_at == due) & (sent_at > self.received_from)
+        if lost is not None:
+            arrives &= ~lost
         arriving = self.sent.reshape(self.sent_at.size, -1).take(cells, axis=0)
         arriving[~arrives] = self.messages[~arrives]
         self.messages = arriving

@@ -147,6 +147,8 @@ class Topology:
         for edge in options.edges:
             a, b = (named.get(agent, str(agent)) for agent in edge.agents)
             topology.add_edge(a, b, edge.weight)
+            if one_way:
+                topology.add_edge(b, a, edge.weight)
         return topology
 
     def add_edge(self, agent1: str, agent2: str, weight: float = 1.0) -> None:

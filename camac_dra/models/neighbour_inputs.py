@@ -5,15 +5,17 @@ Axes: B environments, N agents, M neighbours, F features.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping
+from collections.abc import Callable, Hashable, Iterable, Mapping, Set
+from itertools import islice
 from typing import Any
 
 import numpy as np
 
 from camac_dra.environment.foreign.hearing import graph_rows, present_senders
 from camac_dra.environment.foreign.named_neighbours import sender_indices
+from camac_dra.environment.foreign.values import to_real_array
 from camac_dra.models.team import PolicyMapping
-from camac_dra.utils.errors import ModelError, check_one_of
+from camac_dra.utils.errors import ModelError
 
 
 def rows_of_team(
@@ -33,11 +35,19 @@ def rows_of_team(
     if senders is None and not team.channel.moving:
         return graph_rows(features, present_senders(np.array(team.neighbours, int), present))
     shape = (*batch_shape, team.observation_shape[0] - 1)
-    senders = np.asarray(senders)
-    is_valid = senders.shape == shape and senders.dtype.kind == "i"
-    if not is_valid or ((senders < -1) | (senders >= shape[1])).any():
-        raise ModelError(f"senders must hold the neighbours' indices, padded with -1, in the shape {shape}")
-    return graph_rows(features, present_senders(senders, present))
+    table = to_real_array(senders)
+    if (
+        table is None
+        or table.shape != shape
+        or table.dtype.kind == "b"
+        or not np.isin(table, range(-1, shape[1])).all()
+    ):
+        raise ModelError(
+            f"actions needs senders: the neighbours' indices, padded with -1, in the shape {shape}"
+        )
+    table = table.astype(int)
+    table[table == np.arange(shape[1])[:, None]] = -1  # an agent does not hear itself
+    return graph_rows(features, present_senders(table, present))
 
 
 def rows_of_agent(
@@ -53,36 +63,32 @@ def rows_of_agent(
     ``row`` is the agent's converted observation, and ``read(observation, id, index)`` converts another's.
     """
     if not isinstance(observations, Mapping) or (team.channel.moving and senders is None):
-        named = ', senders=infos[agent]["neighbors"]' * team.channel.moving
+        extra = ', senders=infos[agent]["neighbors"]' * team.channel.moving
         raise ModelError(
             "the policy reads the observations of an agent's neighbours. Pass them by agent id, as in "
-            f"act(observations[agent], agent, neighbours=observations{named})"
+            f"act(observations[agent], agent, neighbours=observations{extra})"
         )
     assert team.neighbours is not None
-    by_id = {str(agent): observation for agent, observation in observations.items()}
-    for unknown in by_id.keys() - team.indices.keys():
-        check_one_of("a key of neighbours", unknown, team.agent_ids, ModelError)
-    slots = np.array(team.neighbours[index], int)
+    if any(not isinstance(agent, str) for agent in islice(observations, 1)):  # numbers as ids
+        observations = {str(agent): observation for agent, observation in observations.items()}
+    if not observations.keys() <= team.indices.keys():
+        unknown = next(agent for agent in observations if agent not in team.indices)
+        raise ModelError(f"neighbours has the key {unknown!r}, which is not one of the agents")
+    slots = list(team.neighbours[index])
     if senders is not None:
-        named_ones = sender_indices(senders, index, _ByText(team.indices), "senders", ModelError)[
-            : len(slots)
-        ]
-        slots = np.array(named_ones + [-1] * (len(slots) - len(named_ones)), int)
+        as_text = (
+            senders
+            if isinstance(senders, str)
+            else (set if isinstance(senders, Set) else list)(map(str, senders))
+        )
+        named = sender_indices(as_text, index, team.indices, "senders", ModelError)
+        slots = (named + [-1] * len(slots))[: len(slots)]
     agents = np.array([index, *slots])
     rows = np.zeros((1, len(agents), row.size), np.float32)
     rows[0, 0] = row.ravel()
     heard = np.full((1, 1, len(slots)), -1)
-    for slot, other in enumerate(slots.tolist()):
-        if other >= 0 and (agent := team.agent_ids[other]) in by_id:
-            rows[0, 1 + slot] = read(by_id[agent], agent, other).ravel()
+    for slot, other in enumerate(slots):
+        if other >= 0 and (agent := team.agent_ids[other]) in observations:
+            rows[0, 1 + slot] = read(observations[agent], agent, other).ravel()
             heard[0, 0, slot] = 1 + slot
     return graph_rows(team.features(rows, agents.clip(min=0)), heard)[0, 0]
-
-
-class _ByText(dict[str, int]):
-    """Indices by id, which also finds an id that the simulator gives as a number."""
-
-    def __missing__(self, agent: Hashable) -> int:
-        if isinstance(agent, str):
-            raise KeyError(agent)
-        return self[str(agent)]

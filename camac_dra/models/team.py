@@ -12,7 +12,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign import ThirdPartyEnvironment
-from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, Neighbours, as_table
+from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable, as_table
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.foreign.training_view import TrainingView, flat_inputs
 from camac_dra.models.agent_spaces import AgentSpaces
@@ -40,7 +40,7 @@ class PolicyMapping:
     num_ids: int = 0  # length of the one-hot agent id that ends each observation
     picture: Picture | None = None  # read by a convolutional network
     state_size: int = 0  # length of the environment's global state, if the learner uses it
-    neighbours: Neighbours | None = None  # (N, M) padded with -1; their observations are rows of the input
+    neighbours: LinkTable | None = None  # (N, M) padded with -1; their observations are rows of the input
     channel: ChannelModel = PERFECT_CHANNEL  # of the links to the neighbours
     id_positions: tuple[int, ...] | None = None  # (N,) in the one-hot id, if training had another order
     # Whether an absent agent's GRU stands still. False if our own trainer of an earlier release trained it.

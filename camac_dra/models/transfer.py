@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from camac_dra.environment.foreign.neighbours import Neighbours, communication_graph
+from camac_dra.environment.foreign.neighbours import LinkTable, communication_graph
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import EntityModel
 from camac_dra.models.team import PolicyMapping
@@ -44,21 +44,28 @@ def transferred_team(
         raise CheckpointError(f"{name}: belongs to another environment: {differing}{advice}")
     if trained.neighbours is None:
         return team
-    if not problem.observes_neighbours:  # it was configured for another network
-        if has_same_agents:
-            return team
-        problem = policy.config.environment
-    settings = [
-        plain(each.model_dump(include={*GRAPH_SETTINGS})) for each in (problem, policy.config.environment)
-    ]
-    kept = team.neighbours if has_same_agents and settings[0] == settings[1] else None
-    neighbours, channel = communication_graph(problem, team.agent_ids, trained.channel.competitive, kept)
-    shape = (1 + len(neighbours[0]), trained.observation_shape[1])
-    if shape != trained.observation_shape and not isinstance(network_of(policy), EntityModel):
+    stored = policy.config.environment
+    problem = problem if problem.observes_neighbours else stored  # it may be configured for another network
+    changed = {
+        key for key in GRAPH_SETTINGS if plain(problem.model_dump()[key]) != plain(stored.model_dump()[key])
+    }
+    if has_same_agents and changed <= {"max_neighbors"}:  # a ring follows the order of training
+        team = _reordered(_connected(trained, problem, None if changed else trained.neighbours), found)
+    else:
+        team = _connected(team, problem, None)
+    if team.observation_shape != trained.observation_shape and not isinstance(
+        network_of(policy), EntityModel
+    ):
         raise CheckpointError(
-            f"{name}: was trained with up to {len(trained.neighbours[0])} neighbours, but this topology has "
-            f"{len(neighbours[0])}. Only an EntityModel accepts another number"
+            f"{name}: was trained with up to {trained.observation_shape[0] - 1} neighbours, but this "
+            f"topology has {team.observation_shape[0] - 1}. Only an EntityModel accepts another number"
         )
+    return team
+
+
+def _connected(team: PolicyMapping, problem: EnvironmentConfig, kept: LinkTable | None) -> PolicyMapping:
+    neighbours, channel = communication_graph(problem, team.agent_ids, team.channel.competitive, kept)
+    shape = (1 + len(neighbours[0]), team.observation_shape[1])
     return replace(team, neighbours=neighbours, channel=channel, observation_shape=shape)
 
 
@@ -92,15 +99,16 @@ def _reordered(trained: PolicyMapping, found: PolicyMapping) -> PolicyMapping:
         return trained
     before = [trained.indices[agent] for agent in found.agent_ids]
     now = [*(found.indices[agent] for agent in trained.agent_ids), -1]  # padding stays padding
-    neighbours: Neighbours | None = trained.neighbours and tuple(
+    neighbours: LinkTable | None = trained.neighbours and tuple(
         tuple(now[other] for other in trained.neighbours[agent]) for agent in before
     )
-    spaces = trained.own_spaces
+    spaces, delays = trained.own_spaces, trained.channel.delays
     return replace(
         trained,
         agent_ids=found.agent_ids,
         assignment=tuple(trained.assignment[agent] for agent in before),
         own_spaces=spaces and type(spaces)(found.agent_ids, [spaces.descriptions[agent] for agent in before]),
         neighbours=neighbours,
+        channel=replace(trained.channel, delays=delays and tuple(delays[agent] for agent in before)),
         id_positions=tuple(before),
     )

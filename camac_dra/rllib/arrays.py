@@ -9,7 +9,8 @@ Axes: T steps, B environments, N agents, n agents of a module, D finished episod
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
+from types import MappingProxyType
 from typing import Any, ClassVar, Self
 
 import numpy as np
@@ -49,13 +50,14 @@ class _Arrays(AlgorithmConfig):
     """Mixin that makes an RLlib configuration pass arrays from env runners to learners."""
 
     algorithm: ClassVar[type]  # must have this class as its default configuration, which Tune starts from
+    topology_settings: Mapping[str, Any] = MappingProxyType({})  # a stored configuration may have none
 
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class or self.algorithm)
         self.env_runner_cls = ArrayEnvRunner
         self.add_default_connectors_to_learner_pipeline = False
         self.disable_env_checking = True  # the check expects a dict-based environment
-        self.topology_settings: dict[str, Any] = {}
+        self.topology_settings = {}
 
     def topology(
         self,

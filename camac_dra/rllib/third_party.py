@@ -62,7 +62,7 @@ def graph_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
 
 
 def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvironment | TrainingView:
-    """Return the instances of a configuration's ``MultiAgentEnv``, whose agents hear any neighbours."""
+    """Return the instances of a configuration's ``MultiAgentEnv``, with neighbours if it has a topology."""
     factory = factory_of(config)
     if not (settings := config.topology_settings):
         return factory(num_envs, seed)

@@ -216,7 +216,10 @@ def _check_same_spaces(source: PolicyMapping, team: PolicyMapping) -> None:
     if source.num_ids == team.num_ids > 0:
         for before, now in zip(source.agent_ids, team.agent_ids, strict=True):
             if before != now and now in source.agent_ids:
-                raise CheckpointError(f"{now!r} would get the id of {before!r}. Keep the agents' order")
+                raise CheckpointError(
+                    f"{now!r} would get the id of {before!r}. Keep the agents' order: list them in "
+                    f"possible_agents as {shown(list(source.agent_ids))}"
+                )
 
 
 def _other_environment(source: PolicyMapping, team: PolicyMapping, *details: str) -> CheckpointError:

@@ -130,6 +130,8 @@ class Benchmark(Resumable):
             yield self.row(label, label)
             yield self.slowest(label)
         yield self.row("20 cars", "own", factory_options={"cars": 20})
+        yield self.row("20 silent cars", "silent", factory_options={"cars": 20})
+        yield self.row("20 untrained cars", "own", "untrained", factory_options={"cars": 20})
         yield self.row("a tenth lost", "own", message_loss=0.1)
         yield self.row("no_messages", "own", "no_messages")
         yield self.row("silent", "silent")
@@ -141,6 +143,7 @@ class Benchmark(Resumable):
         for label in ("lossy", "memory"):
             yield self.row(label, label)
             yield self.slowest(label)
+        yield self.row("untrained", "lossy", "untrained")
 
     def actors(self) -> Iterator[str]:
         """Deploy the first seed's lossy cars with an actor each, and let the bus lose the messages."""
@@ -168,9 +171,24 @@ class Benchmark(Resumable):
         summary = self.stored("deployed", measure)
         lost = summary["missed_messages"] / summary["learned_messages"]
         yield f"{len(summary['episodes'])} episodes, {lost:.3f} lost, fallbacks {summary['fallbacks']}"
+        yield f"without loss, episodes as in evaluation: {self.stored('lossless', self._lossless)}"
         for key, predicted in self.tested("lossy", seed).items():
             deployed = [episode[f"info/{key}"] for episode in summary["episodes"]]
             yield f"{key}: deployed {_over_episodes(deployed)}, evaluated {_over_episodes(predicted)}"
+
+    def _lossless(self) -> Result:
+        """Count the deployed episodes whose return is exactly that of an evaluation."""
+        config = build_config(JUNCTION)
+        problem, count = config.environment, 1 if self.quick else 20
+        policy = load_policy_for(self.run("lossy", self.seeds[0])[0], problem, trust=True)
+        expected = run_policy(policy, ForeignFactory.of(problem), count, TEST_SEED).reward
+        with (
+            ray_session(2),
+            closing(ThirdPartyPlant(problem, None, TEST_SEED, 60.0)) as plant,
+            ThirdPartyDeployment(plant, policy, config.coordination, Options(4)) as deployment,
+        ):
+            episodes = deployment.run(40 * count).episodes[:count]
+        return {"equal": int(np.isclose([each["reward"] for each in episodes], expected).sum()), "of": count}
 
     def radio(self) -> Iterator[str]:
         """Compare talking links with silent ones and the talking rule."""

@@ -200,6 +200,28 @@ def test_dropped_message_is_lost_at_once_and_leaves_the_previous_one() -> None:
     assert lost / 400 == pytest.approx(0.3, abs=0.06)
 
 
+@pytest.mark.parametrize("lag", [1, 3])
+def test_sender_that_always_lags_is_heard_late(lag: int) -> None:
+    ring = Ring(topology_options={"edges": [[0, 2, 2.0]]})  # its delay lengthens the history
+    for step in range(8):
+        if (sent := step - lag) >= 0:
+            times = np.array([[sent], [sent - 1]])[:: -1 if sent % 2 else 1]
+            payload = {MESSAGES: np.repeat(times[..., None], 2, 2).astype(F32), SENT_AT: times}
+            ring.bus.publish("agent_1", MESSAGES, payload, version=sent)
+        received = ring.decide(silent=[1])[1][0]
+        assert (values(received)[0], received.cost.missed_messages) == (sent if sent >= 0 else None, 1)
+
+
+def test_last_message_of_a_silent_process_reaches_no_new_neighbour() -> None:
+    ring = Ring()
+    ring.decide()
+    ring.senders[0] = 2, -1
+    for _ in range(3):
+        ring.decide(silent=[1])
+    ring.senders[0] = 2, 1
+    assert values(ring.decide(silent=[1])[1][0]) == [42.0, None]
+
+
 def test_new_neighbour_is_awaited_although_it_was_not_read_before() -> None:
     ring = Ring()
     ring.bus.late["agent_2"] = 0.02

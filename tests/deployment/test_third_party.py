@@ -213,7 +213,7 @@ def test_links_between_processes_lose_the_larger_of_drop_and_message_loss(loss, 
     with deployed(config, make_policy(config), tmp_path, chaos=ChaosSpec(drop=drop)) as deployment:
         summary = deployment.run(60)
     assert summary.missed_messages / summary.learned_messages == pytest.approx(0.4, abs=0.05)
-    assert ("--chaos.drop: loses no more" in caplog.text) == (drop < loss)
+    assert ("--chaos.drop: has no effect on learned" in caplog.text) == (drop < loss)
 
 
 @pytest.mark.slow

@@ -86,10 +86,13 @@ class Cells(gymnasium.Env):
 
 
 class Chain(gymnasium.Env):
-    """Three agents with Tuple spaces, whose one info lists each agent's neighbours by position."""
+    """Three agents with Tuple spaces, whose one info has the ``listed`` neighbours."""
 
     observation_space = spaces.Tuple([spaces.Box(0, 3, (1,))] * 3)
     action_space = spaces.Tuple([spaces.Discrete(2)] * 3)
 
+    def __init__(self, listed):
+        self.listed = listed
+
     def reset(self, *, seed=None, options=None):
-        return tuple(np.float32([[0], [1], [2]])), {"neighbors": [[], [0], np.array([1, 0])]}
+        return tuple(np.float32([[0], [1], [2]])), {"neighbors": self.listed}

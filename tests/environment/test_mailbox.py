@@ -7,7 +7,7 @@ import pytest
 
 from camac_dra.environment.foreign.hearing import Hearing
 from camac_dra.environment.foreign.neighbours import ChannelModel, as_table
-from camac_dra.environment.mailbox import Mailbox, draw_losses
+from camac_dra.environment.mailbox import draw_losses
 
 ENVS, AGENTS, SLOTS = 3, 5, 3
 
@@ -57,12 +57,7 @@ def test_losses_have_their_rate_and_differ_from_a_simulators_own_draws():
     assert not np.array_equal(draw_losses(7, 0, (99,), 0.5), np.random.default_rng(7).random(99) < 0.5)
 
 
-def test_new_link_delivers_a_message_that_is_one_step_late_but_no_older_one():
-    heard = []
-    for step in (1, 2):
-        mailbox = Mailbox((1, 2, 1))
-        mailbox.send(np.array([0]), np.ones((1, 2, 1)))
-        mailbox.connect(np.array([[[1], [0]]]))
-        mailbox.receive(np.array([step]), 0, None)
-        heard.append(mailbox.heard.any())
-    assert heard == [True, False]
+def test_agents_without_neighbours_may_have_a_delay():
+    hearing = Hearing(((), ()), ChannelModel(delays=((), ())))
+    links = hearing.links(np.ones((1, 2), bool), None, np.zeros((1, 2), int))
+    assert hearing.rows(np.ones((1, 2, 1), np.float32), links).shape == (1, 2, 1, 2)

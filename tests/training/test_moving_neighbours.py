@@ -102,9 +102,26 @@ def test_function_names_the_neighbours_of_a_simulator_without_infos(tmp_path):
     assert [heard_numbers(each[1:]) for each in rows] == [[other, None, None, None] for other in first]
 
 
-def test_tuple_environment_lists_each_agents_neighbours_by_position(tmp_path):
-    with closing(vector_factory(drifting(tmp_path, environment__factory=f"{HERE}.Chain"))(1, 0)) as env:
+def chain(tmp_path, listed):
+    return drifting(tmp_path, {"listed": listed}, environment__factory=f"{HERE}.Chain")
+
+
+@pytest.mark.parametrize(
+    "listed", [[[], [0], [1, 0]], {"agent_0": [], "agent_1": ["agent_0"], "agent_2": ["agent_1", 0]}]
+)
+def test_tuple_environment_lists_each_agents_neighbours_in_one_info(tmp_path, listed):
+    with closing(vector_factory(chain(tmp_path, listed))(1, 0)) as env:
         assert env.reset(0)[0, :, 1:].tolist() == [[[0, 0], [0, 0]], [[0, 1], [0, 0]], [[1, 1], [0, 1]]]
+
+
+@pytest.mark.parametrize(
+    "listed", [[1, 2, 0], np.eye(3, dtype=bool).tolist(), np.eye(3, dtype=int).tolist(), [[1]]]
+)
+def test_flat_list_and_adjacency_matrix_are_not_taken_for_ids(tmp_path, listed):
+    with pytest.raises(
+        ConfigurationError, match=r"must be a list of agent ids|\['neighbors'\]\[0\] is missing"
+    ):
+        check_training_setup(chain(tmp_path, listed))
 
 
 @pytest.mark.parametrize(
@@ -118,8 +135,8 @@ def test_tuple_environment_lists_each_agents_neighbours_by_position(tmp_path):
         ({"listed": [0]}, {}, "of 'd4' include 0, which is not one of the agents"),
         ({"listed": "d0"}, {}, "must be a list of agent ids, got 'd0'"),
         ({"listed": 3}, {}, "must be a list of agent ids, got 3"),
-        ({"in_infos": False}, {}, r"info of 'd0' has no 'neighbors'.* in reset\(\)"),
-        ({"count": 40, "degree": 33}, {}, "33 neighbours, but there is room for 32.*max_neighbors"),
+        ({"in_infos": False}, {}, r"infos\['d0'\]\['neighbors'\] is missing.* in reset\(\)"),
+        ({"count": 40, "degree": 33}, {}, "33 neighbours, but the default limit is 32.*max_neighbors"),
         ({}, {"environment__topology": f"{HERE}.broken"}, r"raised AttributeError.*\(env, agent\)"),
         ({}, {"environment__topology": f"{HERE}.absent"}, "environment.topology: cannot import"),
         ({}, {"environment__topology_options": {"edges": [[0, 1]]}}, "edges: must be empty"),
@@ -198,6 +215,16 @@ def test_comparison_says_that_talking_pays(run, tmp_path, capsys):
     } == {5}
 
 
+def no_messages(env, observations):
+    return dict.fromkeys(env.agents, 0)
+
+
+@pytest.mark.slow
+def test_baseline_with_the_name_of_the_ablation_keeps_its_own_row(run, tmp_path):
+    path = f"{__name__}.no_messages"
+    assert {path, "no_messages"} < evaluated(run, tmp_path, "--environment.baselines", f"[{path}]").keys()
+
+
 @pytest.mark.slow
 def test_evaluation_loses_and_delays_messages(run, tmp_path, capsys):
     assert 0.7 < evaluated(run, tmp_path, "--environment.message_loss", "0.4")["trained"] < 0.9
@@ -205,7 +232,7 @@ def test_evaluation_loses_and_delays_messages(run, tmp_path, capsys):
     capsys.readouterr()
     deaf = evaluated(run, tmp_path, "--environment.message_loss", "1")
     assert deaf["trained"] == deaf["no_messages"]
-    assert "Talking is not shown to pay" in " ".join(capsys.readouterr().out.split())
+    assert "no evidence that talking pays" in " ".join(capsys.readouterr().out.split())
 
 
 @pytest.mark.slow
@@ -254,7 +281,7 @@ def test_act_and_actions_need_the_senders_and_agree_with_evaluation(run):
         policy.act(row, name, neighbours=observations)
     with pytest.raises(ModelError, match="senders include 'x'"):
         policy.act(row, name, neighbours=observations, senders=["x"])
-    with pytest.raises(ModelError, match=r"senders must hold .* \(1, 5, 2\)"):
+    with pytest.raises(ModelError, match=r"actions needs senders.* \(1, 5, 2\)"):
         policy.actions(env.observations)
 
 

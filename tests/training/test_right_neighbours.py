@@ -58,6 +58,20 @@ def test_target_of_a_directed_edge_hears_its_source_after_the_edges_delay(tmp_pa
     assert check_training_setup(secrets(tmp_path, **graph)).channel.delays is None
 
 
+def test_edges_beside_a_directed_file_go_both_ways(tmp_path):
+    graph = directed(tmp_path, [("a", "b", 1.0)])
+    graph["environment__topology_options"]["edges"] = [["c", "d"]]
+    assert check_training_setup(secrets(tmp_path, **graph)).neighbours == ((-1,), (0,), (3,), (2,))
+
+
+def test_kept_graph_has_its_edges_delays_in_any_order(tmp_path):
+    problem = secrets(
+        tmp_path, edges=[["a", "b", 3], ["a", "c", 2]], environment__message_delay=1
+    ).environment
+    _, channel = neighbours.communication_graph(problem, "abc", False, ((2, 1), (0, 2), (0, -1)))
+    assert channel.delays[:2] == ((2, 3), (3, 1))
+
+
 def test_built_in_problem_refuses_a_one_way_link(tmp_path):
     def check(*edges):
         settings = {name.replace("__", "."): value for name, value in directed(tmp_path, edges).items()}
@@ -147,5 +161,7 @@ def test_stored_run_keeps_a_graph_that_its_settings_no_longer_give(tmp_path, mon
     assert links(check_training_setup(config("new"))) != links(before.team)
     now = load_policy_for(whole, problem)
     assert (links(now.team), returns(now)) == (links(before.team), expected)
+    if case.startswith("order"):
+        assert returns(load_policy_for(whole, problem.with_value("max_neighbors", 2))) == expected
     assert resume(stopped)[0] is Status.COMPLETE
     assert_same_training(whole, stopped)

@@ -172,7 +172,7 @@ class Channel:
         return self._without_losses(received)
 
     def skip(self, parties: np.ndarray) -> None:
-        """Do without the ``parties`` (P,) in this decision. That does not make them count as silent."""
+        """Skip the ``parties`` (P,) in this decision, without marking them as silent."""
         self._answered |= parties & self.awaited
 
     def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:

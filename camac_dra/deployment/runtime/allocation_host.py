@@ -99,7 +99,9 @@ class AgentHost(Host):
         step, agents = inputs.state.step, self.agent_indices
         lost = None
         if loss := self._environment.message_loss:
-            lost = draw_losses(self._faults.seed, step, self._senders.shape, loss)[None, agents]
+            lost = draw_losses(
+                self._faults.seed + int(agents[0]), step, self._senders[None, agents].shape, loss
+            )
         present = np.ones((1, len(agents)), bool)  # as in the simulation, absent agents are still heard
         return Links(self._senders[None, agents], present, np.array([step - inputs.episode_start]), lost)
 

@@ -97,7 +97,7 @@ class Host(ABC):
 
     def _links(self, inputs: DecisionInputs) -> Links:
         """Return the links to this process's agents in a decision. Only agents with neighbours need it."""
-        raise NotImplementedError
+        raise NotImplementedError(f"the agents of {type(self).__name__} have no neighbours")
 
     def _begin_episode(self) -> None:
         if isinstance(self._policy, JointPolicy):

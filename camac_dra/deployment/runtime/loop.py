@@ -133,7 +133,8 @@ class DecisionLoop(ABC, Generic[SummaryType]):
         loss = environment.message_loss
         if 0.0 < options.chaos.drop <= loss and getattr(policy, "audience", None) == "neighbours":
             _log.warning(
-                "--chaos.drop: loses no more learned messages than environment.message_loss, %g", loss
+                "--chaos.drop: has no effect on learned messages, because environment.message_loss is %g",
+                loss,
             )
         self.fleet.on_answer = self._on_answer
         self._started = time.monotonic()

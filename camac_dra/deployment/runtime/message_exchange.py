@@ -12,7 +12,7 @@ import numpy as np
 
 from camac_dra.coordination.agreement import Channel, CommunicationCost
 from camac_dra.deployment.runtime.decision import DecisionInputs
-from camac_dra.environment.mailbox import Links, Mailbox
+from camac_dra.environment.mailbox import NEVER, Links, Mailbox
 from camac_dra.models.deciding import Heard
 
 MESSAGES = "messages"
@@ -41,7 +41,7 @@ class MessageExchange:
         self._max_delay = int(delay.max(initial=0))
         self._drop = drop
         self._episode_start = -1
-        self._mailbox: Mailbox
+        self._mailbox = Mailbox((1, 0, 0))  # each episode gets its own
 
     def run(
         self, own: np.ndarray, inputs: DecisionInputs, deadline: float, links: Links
@@ -63,22 +63,29 @@ class MessageExchange:
         hosted = np.s_[:, 0, self._hosted]
         channel.tell(inputs.state.step, {MESSAGES: mailbox.sent[hosted], SENT_AT: mailbox.sent_at[hosted]})
         is_remote = (links.senders >= 0) & (channel.party_of[links.senders] != channel.party)  # (1, n, M)
-        self._fetch(links.senders[is_remote], self._delay[is_remote[0]], inputs, until)
-        lost = links.lost
+        ages = self._fetch(links.senders[is_remote], self._delay[is_remote[0]], inputs, until)
+        age = ages[channel.party_of[links.senders]]  # (1, n, M)
+        lost = np.zeros_like(is_remote) if links.lost is None else links.lost
         if self._drop:
-            dropped = is_remote & (channel.rng.random(is_remote.shape) < self._drop)
-            lost = dropped if lost is None else lost | dropped
-        messages = mailbox.receive(links.steps, self._delay, lost)
+            lost = lost | (is_remote & (channel.rng.random(lost.shape) < self._drop))
+        messages = mailbox.receive(links.steps, np.maximum(self._delay, age), lost)
         crossing = is_remote & links.used
         count = int(crossing.sum())
-        missed = int((crossing & (mailbox.received_from < links.steps[0] - self._delay)).sum())
+        missed = int((crossing & (links.steps[0] >= self._delay) & (lost | (age > self._delay))).sum())
         cost = CommunicationCost(
             learned_messages=count, learned_bytes=count * mailbox.sent[0, 0, 0].nbytes, missed_messages=missed
         )
         return Heard(messages.copy(), mailbox.heard), cost
 
-    def _fetch(self, senders: np.ndarray, delays: np.ndarray, inputs: DecisionInputs, until: float) -> None:
-        """Read the transmissions of the processes of ``senders`` (L,), whose links have these ``delays``."""
+    def _fetch(
+        self, senders: np.ndarray, delays: np.ndarray, inputs: DecisionInputs, until: float
+    ) -> np.ndarray:
+        """Read the transmissions of the processes of ``senders`` (L,), whose links have these ``delays``.
+
+        Returns:
+            The age (P,) in steps of each process's latest transmission; `NEVER` once it has fallen silent, so
+            that its last messages reach no new neighbour.
+        """
         channel = self._channel
         is_needed = np.bincount(channel.party_of[senders], minlength=len(channel.names)) > 0  # (P,)
         channel.skip(~is_needed)
@@ -87,15 +94,17 @@ class MessageExchange:
         due = inputs.state.step - int(delays.min(initial=self._max_delay))
         received = channel.hear(expected, max(0, due), until)
         received |= channel.look([party for party in needed if not channel.awaited[party]])
+        before = channel.steps.copy()
         for party, (version, payload) in received.items():
             if version > channel.steps[party] and self._is_well_formed(payload, party):
                 channel.steps[party] = version
                 if version >= self._episode_start:
                     theirs = np.s_[:, 0, self._members[party]]
-                    self._mailbox.sent[theirs], self._mailbox.sent_at[theirs] = (
-                        payload[MESSAGES],
-                        payload[SENT_AT],
-                    )
+                    self._mailbox.sent[theirs] = payload[MESSAGES]
+                    self._mailbox.sent_at[theirs] = payload[SENT_AT]
+        ages = inputs.state.step - channel.steps
+        ages[channel.party] = 0
+        return np.where((channel.steps > before) | (ages <= self._max_delay + 1), ages, NEVER)
 
     def _is_well_formed(self, payload: Mapping[str, Any], party: int) -> bool:
         batch_shape = len(self._mailbox.sent), len(self._members[party])

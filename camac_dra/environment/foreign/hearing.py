@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign.neighbours import ChannelModel, Neighbours
+from camac_dra.environment.foreign.neighbours import ChannelModel, LinkTable
 from camac_dra.environment.mailbox import Links, Mailbox, draw_losses
 from camac_dra.utils.errors import ModelError
 
@@ -17,13 +17,13 @@ from camac_dra.utils.errors import ModelError
 class Hearing:
     """Passes the agents' features over their links, with the channel's delay and loss.
 
-    The losses follow from an episode's seed. A policy therefore hears the same in evaluation and deployment.
+    The losses follow from an episode's seed. Evaluation and deployment therefore get the same messages.
     """
 
-    def __init__(self, neighbours: Neighbours, channel: ChannelModel) -> None:
+    def __init__(self, neighbours: LinkTable, channel: ChannelModel) -> None:
         self._table = np.array(neighbours, int)  # (N, M)
         self._channel = channel
-        self._delays = np.array(channel.delays or 0)
+        self._delays = np.array(channel.delays or 0, int)
         self._mailbox: Mailbox | None = None
 
     def links_in(self, env: Any) -> Links:

@@ -51,30 +51,40 @@ class NeighbourReader:
         slots = table.shape[1]
         for position, agent in enumerate([*acting, *cut]):
             is_acting = position < len(acting)
-            listed = self._listed(agent, infos.get(agent), is_acting)
+            listed = self._listed(agent, infos, is_acting)
             receiver = self._index[agent]
             row = sender_indices(listed, receiver, self._index, f"the neighbours of {agent!r}")
             if len(row) > slots and self._source.max_neighbors is None:
                 raise ConfigurationError(
-                    f"{agent!r} has {len(row)} neighbours, but there is room for {slots} by default. Set "
+                    f"{agent!r} has {len(row)} neighbours, but the default limit is {slots}. Set "
                     "environment.max_neighbors"
                 )
             table[receiver, : len(row)] = row[:slots]
         return table
 
-    def _listed(self, agent: Hashable, info: Any, is_required: bool) -> Any:
+    def _listed(self, agent: Hashable, infos: Mapping[Hashable, Any], is_required: bool) -> Any:
         if self._source.function is not None:
             return self._call(self._source.function, agent, is_required)
-        if not isinstance(info, Mapping) or KEY not in info:
-            if not is_required:
-                return ()
+        info = infos.get(agent)
+        listed = info.get(KEY) if isinstance(info, Mapping) else None
+        by_agent = listed if self._has_one_info else infos.get(KEY)
+        if (
+            self._has_one_info
+            and length_hint(by_agent) == self._shape[0]
+            and not isinstance(by_agent, Mapping)
+        ):
+            by_agent = dict(enumerate(by_agent))  # type: ignore[arg-type]
+        if self._has_one_info or listed is None:
+            entries = by_agent if isinstance(by_agent, Mapping) else {}
+            listed = entries.get(agent, entries.get(self._index[agent]) if self._has_one_info else None)
+        if listed is None and is_required:
+            where = f"infos[{agent!r}][{KEY!r}]"
+            where = f"info[{KEY!r}][{self._index[agent]}]" if self._has_one_info else where
             raise ConfigurationError(
-                f"the info of {agent!r} has no {KEY!r}, which environment.topology 'simulator' needs from "
-                "reset() and step() for every agent that acts next. List the ids of the agents that it hears"
+                f"{where} is missing. With environment.topology 'simulator', reset() and step() must list "
+                "there the ids that an agent hears, for every agent that acts next"
             )
-        listed = info[KEY]
-        is_by_agent = self._has_one_info and length_hint(listed) == self._shape[0]
-        return listed[self._index[agent]] if is_by_agent and np.iterable(next(iter(listed))) else listed
+        return () if listed is None else listed
 
     def _call(self, function: Callable[[Any, Hashable], Any], agent: Hashable, is_required: bool) -> Any:
         try:
@@ -83,11 +93,11 @@ class NeighbourReader:
         except Exception as error:  # user code can raise anything
             if not is_required:  # the simulator may have removed the agent
                 return ()
-            last = traceback.extract_tb(error.__traceback__)[-1]
+            frames = traceback.extract_tb(error.__traceback__)[1:]  # none if the arguments do not fit
+            where = f" ({frames[-1].filename}, line {frames[-1].lineno})" if frames else ""
             raise ConfigurationError(
-                f"the function in environment.topology raised {type(error).__name__}: {error} "
-                f"({last.filename}, line {last.lineno}). It must take (env, agent), and return the ids of "
-                f"the agents that {agent!r} hears"
+                f"the function in environment.topology raised {type(error).__name__}: {error}{where}. It "
+                f"must take (env, agent), and return the ids of the agents that {agent!r} hears"
             ) from error
 
 
@@ -105,7 +115,10 @@ def sender_indices(
     try:
         if isinstance(listed, str | bytes):
             raise TypeError
-        senders = [index[name] for name in listed]
+        names = list(listed)
+        senders = [index[name] for name in names]
+        if names and not isinstance(names[0], str) and _is_mask(names):
+            raise TypeError
     except KeyError as unknown:
         raise error(
             f"{label} include {describe_value(unknown.args[0])}, which is not one of the agents "
@@ -116,3 +129,8 @@ def sender_indices(
     distinct = dict.fromkeys(sorted(senders) if isinstance(listed, Set) else senders)
     distinct.pop(receiver, None)
     return list(distinct)
+
+
+def _is_mask(values: list[Any]) -> bool:
+    """Return whether a list holds flags, which would pass for the ids 0 and 1."""
+    return isinstance(values[0], bool | np.bool_) or (len(values) > 2 and set(values) <= {0, 1})

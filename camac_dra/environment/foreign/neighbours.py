@@ -20,18 +20,17 @@ from camac_dra.utils.errors import ConfigurationError, TopologyError
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.topology import num_slots
 
-Table = tuple[tuple[int, ...], ...]  # (N, M)
-Neighbours = Table  # agents' indices, padded with -1
+LinkTable = tuple[tuple[int, ...], ...]  # (N, M) a number for each link, such as the sender's index or -1
 
 
 @dataclass(frozen=True)
 class ChannelModel:
-    """The properties of the links to the `Neighbours`."""
+    """The properties of the links between neighbours."""
 
     moving: bool = False  # the simulator names the neighbours in each step, so their table is all padding
     competitive: bool = False  # a fully connected topology links only the agents of one side
     loss: float = 0.0  # probability per message
-    delays: Table | None = None  # in steps; None if all messages arrive at once
+    delays: LinkTable | None = None  # in steps; None if all messages arrive at once
 
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> ChannelModel:
@@ -43,7 +42,7 @@ class ChannelModel:
 PERFECT_CHANNEL = ChannelModel()  # to fixed neighbours
 
 
-def as_table(rows: Any) -> Table:
+def as_table(rows: Any) -> LinkTable:
     """Return a matrix of integers as nested tuples."""
     return tuple(map(tuple, np.asarray(rows, int).tolist()))
 
@@ -59,8 +58,8 @@ def check_can_hear(env: ThirdPartyEnvironment, subject: str) -> None:
 
 
 def communication_graph(
-    problem: EnvironmentConfig, agent_ids: Sequence[str], competitive: bool, kept: Neighbours | None = None
-) -> tuple[Neighbours, ChannelModel]:
+    problem: EnvironmentConfig, agent_ids: Sequence[str], competitive: bool, kept: LinkTable | None = None
+) -> tuple[LinkTable, ChannelModel]:
     """Return each agent's neighbours, and the properties of their links.
 
     Numbers in edges and GraphML files are indices, unless an agent's id is a number. Weights decide which
@@ -69,15 +68,19 @@ def communication_graph(
     Raises:
         TopologyError: the settings do not match the agents.
     """
-    if kept is not None and not problem.message_delay:  # so a graph's file is not needed
-        return kept, ChannelModel(problem.has_moving_neighbours, competitive, problem.message_loss)
     if problem.has_moving_neighbours:
         index = np.full((len(agent_ids), num_slots(len(agent_ids), problem.max_neighbors)), -1)
         weight = np.ones(index.shape)
     else:
         index, weight = _nearest_neighbours(problem, agent_ids, competitive)
-    if kept is not None and kept != as_table(index):
-        index, weight = np.array(kept, int), np.ones(np.shape(kept))
+    if kept is not None:  # it may have links that the settings no longer give
+        by_sender = [
+            dict(zip(*row, strict=True)) for row in zip(index.tolist(), weight.tolist(), strict=True)
+        ]
+        weight = np.array(
+            [[known.get(other, 1.0) for other in row] for known, row in zip(by_sender, kept, strict=True)]
+        )
+        index = np.array(kept, int)
     delays = edge_delays(weight, problem.message_delay).clip(max=problem.max_episode_length + 1)
     return as_table(index), ChannelModel(
         problem.has_moving_neighbours,

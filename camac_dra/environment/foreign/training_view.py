@@ -13,7 +13,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.hearing import Hearing
-from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, Neighbours
+from camac_dra.environment.foreign.neighbours import PERFECT_CHANNEL, ChannelModel, LinkTable
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.mailbox import MESSAGES_PER_DECISION
 from camac_dra.environment.vector_api import StepResult
@@ -43,7 +43,7 @@ class TrainingView:
         agent_ids: bool,
         team_reward: bool,
         picture: Picture | None,
-        neighbours: Neighbours | None = None,
+        neighbours: LinkTable | None = None,
         channel: ChannelModel | None = None,
     ) -> None:
         self.env = env

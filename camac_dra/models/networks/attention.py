@@ -158,8 +158,8 @@ def attend_once(
     Both layers are linear, so the query is projected back onto an entity's C numbers, and only their weighted
     mean becomes a value. With the batch as the last axis, this is several times as fast as B small products.
     """
-    is_linear = type(key) is type(value) is nn.Linear and entities.ndim == 3
-    if not is_linear or heads * entities.shape[-1] > _MAX_GROWTH * query.shape[-1]:
+    is_plain = all(type(layer) is nn.Linear and layer.bias is not None for layer in (key, value))
+    if not is_plain or entities.ndim != 3 or heads * entities.shape[-1] > _MAX_GROWTH * query.shape[-1]:
         return attend(query, key(entities), value(entities), heads, mask)
     by_head = query[:, 0].t().unflatten(0, (heads, -1)) / math.sqrt(query.shape[-1] // heads)  # (heads, D, B)
     projected = key.weight.unflatten(0, (heads, -1)).mT @ by_head  # (heads, C, B)

@@ -32,8 +32,8 @@ _RELATIONS = {
 }
 _EFFECTS_OF_MESSAGES = {
     "win": "Talking pays",
-    "tie": "Talking is not shown to pay",
-    "loss": "Talking does harm",
+    "tie": "There is no evidence that talking pays",
+    "loss": "Talking hurts",
     "undecided": "This test cannot tell whether talking pays",
 }
 _DATA = {True: "", False: " on training data", None: " on possible training data"}  # by ``held_out``

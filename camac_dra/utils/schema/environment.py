@@ -135,8 +135,8 @@ class EnvironmentConfig(ForeignProblem):
         "fully_connected",
         "Choose the shape of the communication graph. With edges, it has only those listed in "
         "topology_options.edges. If omitted, it is the topology whose options you set. With a factory, "
-        "simulator reads each step's neighbours from infos[agent]['neighbors'], and the dotted path of a "
-        "function(env, agent) asks that function.",
+        "simulator reads each step's neighbours from infos[agent]['neighbors'], and a dotted path names a "
+        "function(env, agent) that returns them.",
     )
     topology_options: TopologyOptions = setting(
         TopologyOptions, "This section holds the parameters of the topology generator."

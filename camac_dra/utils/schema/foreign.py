@@ -28,8 +28,8 @@ FOREIGN_SETTINGS = (
 ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
 # These apply too if the network reads neighbours, which sets ``observation_type`` to ``graph``.
 GRAPH_SETTINGS = ("topology", "topology_options", "max_neighbors")
-_CHANNEL_SETTINGS = ("message_loss", "message_delay")
-NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *_CHANNEL_SETTINGS)
+CHANNEL_SETTINGS = ("message_loss", "message_delay")
+NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *CHANNEL_SETTINGS)
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
@@ -133,7 +133,7 @@ class ForeignProblem(Section):
         if self.factory is None:
             return data
         names = (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS) if self.observes_neighbours else ALL_FOREIGN
-        idle = [name for name in _CHANNEL_SETTINGS if not data.get(name)]  # so stored runs keep their names
+        idle = [name for name in CHANNEL_SETTINGS if not data.get(name)]  # so stored runs keep their names
         return {name: data[name] for name in names if name in data and name not in idle}
 
     @property

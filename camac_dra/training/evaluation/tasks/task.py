@@ -75,7 +75,7 @@ class Task(ABC):
         return self.config
 
     def check_new_run(self) -> None:  # noqa: B027
-        """Raise `ConfigurationError` for settings that only a stored run may keep."""
+        """Raise `ConfigurationError` for settings that are no longer allowed in new runs."""
 
     @property
     def fixed_scalars(self) -> dict[str, float]:

@@ -23,12 +23,12 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import spec_for
-from camac_dra.utils.schema.foreign import INFO, NEIGHBOUR_SETTINGS
+from camac_dra.utils.schema.foreign import CHANNEL_SETTINGS, GRAPH_SETTINGS, INFO
 
 if TYPE_CHECKING:
     import numpy as np
 
-    from camac_dra.environment.foreign.neighbours import ChannelModel, Neighbours
+    from camac_dra.environment.foreign.neighbours import ChannelModel, LinkTable
     from camac_dra.environment.foreign.training_view import TrainingView
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
@@ -343,7 +343,7 @@ def _is_competitive(problem: EnvironmentConfig, team: PolicyMapping | None) -> b
 
 def _graph(
     config: Config, env: ThirdPartyEnvironment, competitive: bool, team: PolicyMapping | None
-) -> tuple[Neighbours, ChannelModel] | tuple[None, None]:
+) -> tuple[LinkTable, ChannelModel] | tuple[None, None]:
     """Return the `communication_graph`, unless the network reads none or observations hold rows already."""
     from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
 
@@ -352,7 +352,7 @@ def _graph(
     if not problem.observes_neighbours:
         return None, None
     if env.shows_rows and len(space.shape) == 2:
-        for name in NEIGHBOUR_SETTINGS[1:]:
+        for name in (*GRAPH_SETTINGS, *CHANNEL_SETTINGS):
             if problem.value_at(name) != problem.default_at(name):
                 warn_once(f"environment.{name}: has no effect, because the observations are rows already")
         return None, None
@@ -362,7 +362,7 @@ def _graph(
     return communication_graph(problem, env.agent_ids, competitive)
 
 
-def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment, neighbours: Neighbours | None) -> bool:
+def _adds_agent_ids(config: Config, env: ThirdPartyEnvironment, neighbours: LinkTable | None) -> bool:
     from camac_dra.models.factory import has_network_class
 
     if neighbours is not None:
