@@ -65,7 +65,8 @@ class Junction(ParallelEnv):
         self.limit, self.rate = cars, rate
         # Names are reused, but not in the step in which their car leaves.
         self.possible_agents = [f"car_{number}" for number in range(cars + 4)]
-        self.spaces = spaces.Box(0.0, cars, (3 + len(CELLS),)), spaces.Discrete(2)
+        self.agents: list[str] = []
+        self.spaces: tuple[Any, Any] = spaces.Box(0.0, cars, (3 + len(CELLS),)), spaces.Discrete(2)
 
     def observation_space(self, agent: str) -> spaces.Space[Any]:
         """Return the space of the last action, the route, the cars in its cell, and that cell as one-hot."""

@@ -19,6 +19,7 @@ import tracemalloc
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -103,7 +104,7 @@ class Benchmark(Resumable):
     def row(self, name: str, label: str, variant: str = "", **changes: Any) -> str:
         """Return a line with each metric's mean over the seeds, and the deciding one's values by seed."""
         results = [self.tested(label, seed, variant, **changes) for seed in self.seeds]
-        means = {key: [np.mean(result[key]) for result in results] for key in results[0]}
+        means = {key: [float(np.mean(result[key])) for result in results] for key in results[0]}
         deciding = np.array(next(iter(means.values())))
         figures = ", ".join(f"{key} {with_interval(values, 3)}" for key, values in means.items())
         return f"{name}: {figures}; median {np.median(deciding):.3f} of {deciding.round(3).tolist()}"
@@ -200,7 +201,7 @@ class Benchmark(Resumable):
     def scaling(self) -> Iterator[str]:
         """Compare the time and memory per step of ten times as many agents, with four moving neighbours."""
         sizes = (10, 100) if self.quick else (100, 1000)
-        small, large = (self.stored(f"scaling_{size}", lambda size=size: _step_costs(size)) for size in sizes)  # type: ignore[misc]
+        small, large = (self.stored(f"scaling_{size}", partial(_step_costs, size)) for size in sizes)
         for name in small:
             yield target(
                 f"{name}, {small[name]:.3g} and {large[name]:.3g}, ratio", large[name] / small[name], 12
@@ -209,9 +210,8 @@ class Benchmark(Resumable):
     def speed(self) -> Iterator[str]:
         """Time the untuned radio with both trainers and, side by side, with another ``release``."""
         own, rllib = (
-            self.stored(f"speed_{name}", lambda name=name: self._timed(ROOT, name))
-            for name in ("own", "rllib")
-        )  # type: ignore[misc]
+            self.stored(f"speed_{name}", partial(self._timed, ROOT, name)) for name in ("own", "rllib")
+        )
         ratio = rllib["training s"] / own["training s"]
         yield target(
             f"RLlib's training, {rllib['training s']:.1f} s against {own['training s']:.1f} s", ratio, 1.25
@@ -223,10 +223,9 @@ class Benchmark(Resumable):
             )
 
     def _timed(self, package: Path, trainer: str) -> Result:
-        from experiments.simulators.radio import Radio
-
+        near = ForeignFactory.of(build_config(RADIO).environment).make().near
         name = f"speed_{trainer}_{time.time_ns()}"
-        edges = [{"agents": pair} for pair in np.argwhere(np.triu(Radio().near)).tolist()]
+        edges = [{"agents": pair} for pair in np.argwhere(np.triu(near)).tolist()]
         settings = UNTUNED | {
             "environment.topology_options.edges": json.dumps(edges),
             "training.trainer": trainer,
@@ -252,7 +251,7 @@ def _over_episodes(values: list[float]) -> str:
 
 def _step_costs(size: int) -> Result:
     """Return the time and memory of a step with ``size`` agents, in training and on two actors."""
-    environment = {"factory": "experiments.simulators.crowd.Crowd", "factory_options": {"size": size}}
+    environment: Result = {"factory": "experiments.simulators.crowd.Crowd", "factory_options": {"size": size}}
     environment |= {
         "max_episode_length": 20,
         "topology": "simulator",

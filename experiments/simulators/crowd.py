@@ -14,7 +14,7 @@ class Crowd(ParallelEnv):
 
     def __init__(self, size: int) -> None:
         self.possible_agents = [f"agent_{number}" for number in range(size)]
-        self.spaces = spaces.Box(-1.0, 1.0, (8,)), spaces.Discrete(2)
+        self.spaces: tuple[Any, Any] = spaces.Box(-1.0, 1.0, (8,)), spaces.Discrete(2)
 
     def observation_space(self, agent: str) -> spaces.Space[Any]:
         """Return the space of eight random features."""

@@ -22,7 +22,7 @@ class WithoutMessages(JointPolicy):
 
     @classmethod
     def of(cls, policy: object) -> WithoutMessages | None:
-        """Return the ablation of ``policy``, or None if its agents hear nobody."""
+        """Return the ablation of ``policy``, or None if its agents receive no messages."""
         if not isinstance(policy, JointPolicy) or policy.team is None or policy.config is None:
             return None
         team = policy.team

@@ -92,7 +92,8 @@ class AllocationTask(Task):
         if problem.observation_type != "graph":
             return {}
         degrees = Topology.generate(problem.topology, problem.agent_ids, problem.topology_options).degrees
-        return {f"training/{MESSAGES_PER_DECISION}": float(degrees.clip(max=problem.max_neighbors).sum())}
+        links = degrees.clip(max=problem.max_neighbors or problem.num_agents).sum()
+        return {f"training/{MESSAGES_PER_DECISION}": float(links)}
 
     def score(
         self,
