@@ -31,7 +31,10 @@ class Radio(ParallelEnv):
         np.put_along_axis(self.near, distances.argsort(1)[:, 1:4], True, 1)
         self.near |= self.near.T
         self.neighbours = [np.array(self.possible_agents)[row].tolist() for row in self.near]
-        self.spaces = spaces.Box(0.0, MAX_QUEUE, (2 + CHANNELS,)), spaces.Discrete(1 + CHANNELS)
+        self.spaces: tuple[Any, Any] = (
+            spaces.Box(0.0, MAX_QUEUE, (2 + CHANNELS,)),
+            spaces.Discrete(1 + CHANNELS),
+        )
 
     def observation_space(self, agent: str) -> spaces.Space[Any]:
         """Return the space of the queue, the burst flag and the rates."""
