@@ -294,4 +294,4 @@ def test_a_users_network_exchanges_messages_between_ray_actors(ray_cluster, tmp_
     np.testing.assert_allclose(
         pd.read_csv(log / "decisions.csv")["granted"], np.ravel(grants), rtol=1e-3, atol=1e-3
     )
-    assert deployed.summary.learned_messages == 4 * 2
+    assert deployed.summary.learned_messages == 4  # the links between the two actors

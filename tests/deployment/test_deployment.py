@@ -112,7 +112,7 @@ def test_deployment_with_learned_messages_matches_evaluation() -> None:
             np.testing.assert_array_equal(deployment.step().grants, expected.info["grants"][0])
         summary = deployment.summary()
     assert not summary.fallbacks
-    assert (summary.learned_messages, summary.learned_bytes) == (8, 8 * 5 * 4)  # to two neighbours each
+    assert (summary.learned_messages, summary.learned_bytes) == (4, 4 * 5 * 4)  # half of the ring's links
     assert summary.missed_messages == 0
 
 

@@ -60,6 +60,8 @@ def test_it_gives_what_it_gave_then(
     found = WAYS[way](path)
     if way in ("evaluated", "played") and "untrained" not in expected:
         del found["untrained"]  # a row that the release did not have
+    if way == "played" and "no_messages" not in expected:
+        found.pop("no_messages", None)  # likewise, for agents that talk
     if way == "played" and path.name in RANDOM_ROWS:
         expected = {**expected, "random": RANDOM_ROWS[path.name]}
     assert found == close(expected)
