@@ -61,9 +61,16 @@ UNTUNED = {
     "environment.topology": "edges",
     "environment.max_neighbors": "null",
     "environment.metrics": "{sent: sum, clash: mean, queue: mean}",
-    "model": "{type: communication, hidden_sizes: [32], attention_width: 16, gamma: 0.5}",
+    "model.hidden_sizes": "[32]",
+    "model.activation": "tanh",
+    "model.attention_width": "16",
     "model.learning_rate": "0.01",
-    "training": "{num_episodes: 1600, total_envs: 16, fragment_length: 40, batch_size: 1024, num_epochs: 2}",
+    "model.gamma": "0.5",
+    "training.num_episodes": "1600",
+    "training.total_envs": "16",
+    "training.gae_lambda": "0.95",
+    "training.entropy_coeff": "0.01",
+    "training.evaluation_interval": "auto",
 }
 
 
