@@ -138,7 +138,7 @@ class Benchmark(Resumable):
             yield self.row(label, label)
             yield self.slowest(label)
         yield self.row("20 cars", "own", factory_options={"cars": 20})
-        yield self.row("20 silent cars", "silent", factory_options={"cars": 20})
+        yield self.row("20 cars, no_messages", "own", "no_messages", factory_options={"cars": 20})
         yield self.row("20 untrained cars", "own", "untrained", factory_options={"cars": 20})
         yield self.row("a tenth lost", "own", message_loss=0.1)
         yield self.row("no_messages", "own", "no_messages")
