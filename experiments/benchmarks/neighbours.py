@@ -58,6 +58,8 @@ COMMANDS: dict[str, tuple[Path, dict[str, Any]]] = {
 }
 # The radio's first, untuned settings, with a fixed graph that earlier releases can read.
 UNTUNED = {
+    "environment.factory": "radio.Radio",  # another release has its own package of experiments
+    "environment.baselines": "[radio.local_max]",
     "environment.topology": "edges",
     "environment.max_neighbors": "null",
     "environment.metrics": "{sent: sum, clash: mean, queue: mean}",
@@ -245,7 +247,7 @@ class Benchmark(Resumable):
         command = [sys.executable, "-P", "-m", "camac_dra.run", "--quiet", "--config", str(RADIO)]
         command += [f"--{key}={value}" for key, value in settings.items()]
         started = time.perf_counter()
-        variables = os.environ | {"PYTHONPATH": os.pathsep.join([str(package), str(ROOT)])}
+        variables = os.environ | {"PYTHONPATH": os.pathsep.join([str(package), str(RADIO.parent)])}
         subprocess.run(command, cwd=package, env=variables, check=True, stdout=subprocess.DEVNULL)
         seconds = time.perf_counter() - started
         metrics = json.loads((self.output / name / "metrics.json").read_text())
