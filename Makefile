@@ -1,4 +1,4 @@
-# `make` alone lists the commands. Needs make and Python 3.11 or newer, nothing else; everything is installed into
+# `make` alone lists the commands. Needs make and Python 3.14, nothing else; everything is installed into
 # VENV (.venv by default), and reinstalled only when the requirements change.
 
 VENV ?= .venv
@@ -15,10 +15,9 @@ BESIDE ?= $(if $(filter tests,$(TESTS)),-n $(PROCESSES) --dist loadgroup --no-lo
 # Tests named in TESTS run regardless of their tier.
 fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
 
-# The first interpreter that is new enough; `make PYTHON=/path/to/python3.12 run` chooses another one.
-new_enough := 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 15))'
-PYTHON ?= $(shell for p in python3 python3.13 python3.12 python3.11 python3.14; do \
-	$$p -c $(new_enough) 2>/dev/null && { echo $$p; break; }; done)
+# Ray has no build for Python 3.15 yet. `make PYTHON=/path/to/python3.14 run` chooses the interpreter.
+supported := 'import sys; sys.exit(sys.version_info[:2] != (3, 14))'
+PYTHON ?= $(shell for p in python3.14 python3; do $$p -c $(supported) 2>/dev/null && { echo $$p; break; }; done)
 
 bin := $(VENV)/bin
 pip := $(bin)/python -m pip install -qq --disable-pip-version-check
@@ -36,14 +35,13 @@ help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 $(bin)/python:
-	@test -n "$(PYTHON)" || { echo "No Python from 3.11 to 3.14 found. Install one, or: make PYTHON=/path/to/python3" >&2; exit 2; }
-	@$(PYTHON) -c $(new_enough) || { echo "$(PYTHON) is not a Python from 3.11 to 3.14" >&2; exit 2; }
+	@test -n "$(PYTHON)" || { echo "Python 3.14 was not found. Install it, or: make PYTHON=/path/to/python3.14" >&2; exit 2; }
+	@$(PYTHON) -c $(supported) || { echo "$(PYTHON) is not Python 3.14" >&2; exit 2; }
 	@echo "Creating $(VENV) with $$($(PYTHON) --version)"
 	@$(PYTHON) -m venv $(VENV)
-	@# The pip that comes with Python 3.11 takes a minute longer to read the index pages.
-	@$(pip) "pip>=25"
 
 $(installed_torch): requirements.txt | $(bin)/python
+	@$(bin)/python -c $(supported) || { echo "$(VENV) has another Python than 3.14. Remove it with: make distclean" >&2; exit 2; }
 	@$(bin)/python install_torch.py --build $(TORCH_BUILD)
 	@touch $@
 

@@ -16,8 +16,8 @@ VERSION = re.search(
 # Libraries of third-party environments, each an extra. camac_dra/environment/foreign/factory.py names them.
 # A minor release of PettingZoo or mpe2 removes old versions of environments, which configurations name.
 ENVIRONMENTS = {
-    "pettingzoo": ["pettingzoo>=1.27,<1.28"],  # the first with make
-    "mpe2": ["mpe2>=1.1,<1.2"],  # also installs pygame-ce, which PettingZoo's own environments need
+    "pettingzoo": ["pettingzoo>=1.27,<1.29"],  # the first with make
+    "mpe2": ["mpe2>=1.2,<1.3"],  # also installs pygame-ce, which PettingZoo's own environments need
     "lbforaging": ["lbforaging>=2.0"],
     "rware": ["rware>=2.0"],
     "vmas": ["vmas>=1.5.2"],
@@ -78,11 +78,11 @@ setup(
         ],
         "camac_dra.configs": ["*.yaml", "*.json"],
     },
-    # numpy 2.4, pandas 3 and scipy 1.17 set the minimum Python version, and Ray sets the maximum.
-    python_requires=">=3.11,!=3.14.1,<3.15",
+    # Ray has no build for Python 3.15 yet, and networkx excludes 3.14.1.
+    python_requires=">=3.14,!=3.14.1,<3.15",
     install_requires=[
         # The versions that the tests pass with; before changing a range, see docs/development.md.
-        "ray[rllib,default]>=2.59,<2.62",
+        "ray[rllib,default]>=2.61,<2.62",
         "torch>=2.9",
         "numpy>=2.3",
         "numba>=0.68,<0.69",  # utils/compilation*.py use private options and classes
@@ -91,7 +91,7 @@ setup(
         "highspy>=1.16",
         "pandas>=3.0",
         "pyarrow>=22",
-        "python-calamine>=0.11",
+        "python-calamine>=0.12",
         "charset-normalizer>=3.4",
         "packaging>=24.2",
         "filelock>=3.30",  # the first with lock_descriptor
@@ -115,9 +115,7 @@ setup(
         "Development Status :: 3 - Alpha",
         "Intended Audience :: Science/Research",
         "Programming Language :: Python :: 3 :: Only",
-        "Programming Language :: Python :: 3.11",
-        "Programming Language :: Python :: 3.12",
-        "Programming Language :: Python :: 3.13",
+        "Programming Language :: Python :: 3.14",
         "Topic :: Scientific/Engineering :: Artificial Intelligence",
         "Typing :: Typed",
     ],

@@ -7,7 +7,7 @@
 
 # Not Ray's image: its cloud libraries conflict with requirements.txt, and its shells put conda first on the PATH.
 # Ray comes from requirements.txt, and the GPU build of torch brings its own CUDA libraries.
-FROM python:3.12-slim-bookworm
+FROM python:3.14-slim-bookworm
 
 # The same settings as in env.sh; KubeRay sets the token and its mode.
 ENV RAY_USAGE_STATS_ENABLED=0 \

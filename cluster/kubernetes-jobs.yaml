@@ -66,7 +66,7 @@ spec:
           securityContext: {runAsNonRoot: true, runAsUser: 1000, seccompProfile: {type: RuntimeDefault}}
           containers:
             - name: resume
-              image: docker.io/library/python:3.12-alpine  # or any other with Python 3.11 or later
+              image: docker.io/library/python:3.14-alpine
               command: [python3, -u, /scripts/resume_overdue.py, /var/run/secrets/kubernetes.io/serviceaccount]
               resources:
                 requests: {cpu: 50m, memory: 128Mi}

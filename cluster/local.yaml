@@ -7,7 +7,7 @@
 #   mkdir -p runs && ray rsync-down cluster/local.yaml '~/runs/' runs/cluster/
 #   ray down -y cluster/local.yaml
 #
-# Every machine needs sshd, rsync, make, Python 3.11 or newer, and key-based login (`ssh root@HOST true` must work without
+# Every machine needs sshd, rsync, make, Python 3.14, and key-based login (`ssh root@HOST true` must work without
 # a password). The first `ray up` installs everything, which takes a few minutes. It stops any Ray that runs on the head.
 # Do not use `ray submit --stop`: it shuts the machines down.
 cluster_name: camac-dra

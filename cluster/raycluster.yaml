@@ -16,7 +16,7 @@ kind: RayCluster
 metadata:
   name: camac-dra
 spec:
-  rayVersion: "2.60.0"  # without it, KubeRay's probes need wget, which the image lacks
+  rayVersion: "2.61.0"  # without it, KubeRay's probes need wget, which the image lacks
   authOptions: {mode: token}
   enableInTreeAutoscaling: true
   headGroupSpec:

@@ -28,7 +28,7 @@ spec:
   shutdownAfterJobFinishes: true
   ttlSecondsAfterFinished: 60
   rayClusterSpec:
-    rayVersion: "2.60.0"  # without it, KubeRay's probes need wget, which the image lacks
+    rayVersion: "2.61.0"  # without it, KubeRay's probes need wget, which the image lacks
     authOptions: {mode: token}
     headGroupSpec:
       rayStartParams: {num-cpus: "0"}  # reserve the head's cores for the learner

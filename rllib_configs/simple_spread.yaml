@@ -2,7 +2,7 @@
 # A third-party environment: simple_spread of mpe2, the multi-particle environments, where three agents
 # have 25 steps to cover three landmarks without colliding. About seven minutes on one core, and 1 GB.
 #
-#     pip install 'mpe2>=1.1,<1.2'
+#     pip install 'mpe2>=1.2,<1.3'
 #     python -m camac_dra.run --config rllib_configs/simple_spread.yaml
 #
 # Returns per agent (mean of 200 episodes): random actions -26, a central assignment -8.
@@ -11,7 +11,7 @@
 
 environment:
   # Any PettingZoo ParallelEnv by its dotted path. It is imported: name only what you trust.
-  factory: mpe2.simple_spread_v3.parallel_env
+  factory: mpe2.simple_spread_v4.parallel_env
   # factory_options: {N: 3, local_ratio: 0.5, continuous_actions: false}
   max_episode_length: 25  # the environment's own; episodes are cut off there
 

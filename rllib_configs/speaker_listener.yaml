@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# A speaker tells a listener which landmark to approach. Needs: pip install 'mpe2>=1.1,<1.2'
+# A speaker tells a listener which landmark to approach. Needs: pip install 'mpe2>=1.2,<1.3'
 # Results: docs/benchmarks.md.
 
 environment:

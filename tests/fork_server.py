@@ -183,10 +183,8 @@ def _enter_node(namespaces: Sequence[int], folder: str, reports: socket.socket |
     """
     if os.path.samefile(namespaces[0], f"/proc/self/ns/{forked_worker.NAMESPACES[0]}"):
         return
-    libc = ctypes.CDLL(None, use_errno=True)  # Python 3.11 lacks os.setns
     for namespace in namespaces:
-        if libc.setns(namespace, 0) != 0:
-            raise OSError(ctypes.get_errno(), "cannot enter the node")
+        os.setns(namespace)
     os.chdir(folder)
     if os.fork() != 0:  # only children join the node's processes
         _, status = os.wait()

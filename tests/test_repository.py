@@ -132,8 +132,8 @@ def test_dependency_ranges_include_the_locked_versions(
         ("packaging", "24.1"),  # too old for Ray
         ("matplotlib", "3.10.6"),  # warns at import with current pyparsing
         ("pettingzoo", "1.26.1"),  # lacks make
-        ("pettingzoo", "1.28.0"),  # lacks pursuit-v5
-        ("mpe2", "1.2.0"),  # lacks simple_spread_v3
+        ("mpe2", "1.1.1"),  # lacks simple_spread_v4
+        ("python-calamine", "0.11.0"),  # lacks load_merged_cells
     ],
 )
 def test_dependency_ranges_exclude_known_broken_versions(
@@ -164,9 +164,8 @@ def test_metadata_declares_the_version_extras_license_and_python_range(
     assert {"test", "dev", "onnx", *environments} == set(metadata.metadata.get_all("Provides-Extra") or ())
     assert metadata.metadata["License"] == "MIT"
     pythons = SpecifierSet(metadata.metadata["Requires-Python"])
-    assert pythons.contains("3.11")
     assert pythons.contains("3.14")
-    assert not pythons.contains("3.10.9")
+    assert not pythons.contains("3.13.9")
     assert not pythons.contains("3.15.0")
 
 
@@ -205,7 +204,7 @@ def test_make_rejects_an_unsupported_python_version(root: Path, tmp_path: Path) 
     command = ["make", "install", f"PYTHON={old}", f"VENV={tmp_path / 'venv'}"]
     result = subprocess.run(command, cwd=root, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert result.returncode == 2
-    assert "is not a Python from 3.11 to 3.14" in result.stderr
+    assert "is not Python 3.14" in result.stderr
     assert not (tmp_path / "venv").exists()
 
 

@@ -134,7 +134,7 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Do nothing when RLlib 2.61 tries to delete an inactive agent from the episode.
+        """Do nothing when RLlib tries to delete an inactive agent from the episode.
 
         Deletion is unnecessary, because the steps of inactive agents are excluded from the loss.
         """

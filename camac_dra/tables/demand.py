@@ -113,7 +113,8 @@ class Demand:
         last = self.times[-1]
         if self.first_month is None:
             return first, last
-        return str(self.first_month + int(float(first))), str(self.first_month + int(float(last)))
+        months = self.first_month + np.array([float(first), float(last)], int).astype("timedelta64[M]")
+        return str(months[0]), str(months[1])
 
     @property
     def episode_length(self) -> int:

@@ -67,8 +67,6 @@ def _parse(content: bytes, package: tuple[str, ...]) -> tuple[bytes, frozenset[s
         for node in ast.walk(tree):
             if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):  # a docstring
                 node.value = ast.Constant("")
-            elif isinstance(node, ast.JoinedStr):  # Python 3.12.3 adds empty parts to an f-string
-                node.values = [part for part in node.values if getattr(part, "value", None) != ""]
         texts = frozenset(str(node.value) for node in ast.walk(tree) if isinstance(node, ast.Constant))
         names = filter(str.isidentifier, texts) if b"import_module" in content else ()
         imported = frozenset((*_imports(tree, package), *filter(_DOTTED_NAME.fullmatch, texts), *names))

@@ -1,6 +1,6 @@
 """Speed on simple_spread: our side of the comparison with JaxMARL in docs/benchmarks.md.
 
-    pip install vmas 'mpe2>=1.1,<1.2'
+    pip install vmas 'mpe2>=1.2,<1.3'
     python experiments/benchmarks/simple_spread.py [--parts check split curves] [--rival_return R]
 
 check: how far experiments/batched_spread.py is from mpe2 in the same states with the same actions.
@@ -9,7 +9,7 @@ curves: the time from the start of the command until its training return has cov
 random play to the better final return, ours or --rival_return. Returns are those of the training episodes,
 with sampled actions, averaged over the latest five iterations (1,280 episodes).
 
-The task is mpe2's simple_spread_v3: 3 agents, 5 actions and 25 steps. VMAS's own version has other forces,
+The task is mpe2's simple_spread_v4: 3 agents, 5 actions and 25 steps. VMAS's own version has other forces,
 actions and rewards, so we train --config vmas_simple_spread with mpe2's rules from batched_spread.py. JaxMARL
 runs MPE_simple_spread_v3 with max_steps=24, which ends an episode after 25 steps. In 1,000 steps from mpe2's
 states with random actions, both matched its observations and rewards to within 0.0001.

@@ -1,6 +1,6 @@
 """Results on the field's benchmarks, beside published figures: the table in docs/benchmarks.md.
 
-    pip install lbforaging rware vmas 'mpe2>=1.1,<1.2'
+    pip install lbforaging rware vmas 'mpe2>=1.2,<1.3'
     python experiments/benchmarks/third_party.py [--only foraging_ppo ...] [--benchmarl PYTHON]
 
 Each task trains a configuration in rllib_configs/, in a new process for each seed. The best checkpoint then

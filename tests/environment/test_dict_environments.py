@@ -11,7 +11,7 @@ import gymnasium
 import numpy as np
 import pytest
 from gymnasium import spaces
-from mpe2 import simple_spread_v3
+from mpe2 import simple_spread_v4
 from ray.rllib.env.env_context import EnvContext
 from ray.rllib.env.multi_agent_env import MultiAgentEnv
 from ray.rllib.env.wrappers.pettingzoo_env import ParallelPettingZooEnv, PettingZooEnv
@@ -313,7 +313,7 @@ def test_metrics_cover_the_idle_steps_before_the_first_and_after_the_last_agent(
 
 
 def test_parallel_env_that_ends_while_all_is_false_is_named(caplog):
-    simulator = simple_spread_v3.parallel_env(max_cycles=1)
+    simulator = simple_spread_v4.parallel_env(max_cycles=1)
     step = simulator.step
 
     def step_with_all(actions):
@@ -399,7 +399,7 @@ def test_invalid_results_are_reported(step, message):
 
 @pytest.mark.parametrize("wrapper", [PettingZooEnv, ParallelPettingZooEnv])
 def test_rllibs_wrappers_of_pettingzoo_play_whole_episodes(wrapper):
-    make = simple_spread_v3.env if wrapper is PettingZooEnv else simple_spread_v3.parallel_env
+    make = simple_spread_v4.env if wrapper is PettingZooEnv else simple_spread_v4.parallel_env
     env = ForeignVectorEnvironment(lambda: wrapper(make(max_cycles=2)), autoreset=False)
     env.reset()
     actions = 0

@@ -110,7 +110,7 @@ def test_unsuitable_gymnasium_id_is_rejected(path, message):
         (FORAGING, "lbforaging"),
         ("rware:rware-tiny-2ag-v2", "rware"),
         ("vmas.make_env", "vmas"),
-        ("pettingzoo.make", "'pettingzoo>=1.27,<1.28'"),
+        ("pettingzoo.make", "'pettingzoo>=1.27,<1.29'"),
     ],
 )
 def test_missing_library_is_named_with_its_pip_command(monkeypatch, path, library):

@@ -38,9 +38,8 @@ OURS = (
 @pytest.fixture(scope="module")
 def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("stored")
-    safely: Any = {"filter": "data"} if hasattr(tarfile, "data_filter") else {}  # Python 3.11.4 and newer
     with tarfile.open(HERE / "stored.tar.xz") as archive:
-        archive.extractall(folder, **safely)
+        archive.extractall(folder)
     return folder
 
 

@@ -105,8 +105,6 @@ def test_environments_are_sharded_evenly_across_learners(fragments: int) -> None
 def test_impala_never_splits_a_fragment_across_learners() -> None:
     """This is why an IMPALA batch needs at least one fragment per learner."""
     shards = TrainingData(episodes_refs=["first", "second"]).shard(num_shards=3)
-    # Before 2.61, each shard comes in a pair with options. Only RLlib itself unpacks them.
-    shards = [shard[0] if isinstance(shard, tuple) else shard for shard in shards]
     assert [shard.episodes_refs for shard in shards] == [["first"], ["second"], []]
 
 

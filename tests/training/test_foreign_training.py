@@ -33,7 +33,7 @@ from tests.training.small_runs import SignalAfter, assert_same_training, event_s
 
 OWN = "tests.training.custom_model"
 CONVOLUTIONAL = f"{OWN}.Convolutional"
-SPREAD = "mpe2.simple_spread_v3.parallel_env"
+SPREAD = "mpe2.simple_spread_v4.parallel_env"
 
 
 def foreign(folder: Path, factory: str = f"{HERE}.Signals", length: int = 5, **settings: Any) -> Config:
@@ -87,7 +87,7 @@ KNIGHTS = "pettingzoo.butterfly.knights_archers_zombies.knights_archers_zombies.
             {
                 "factory_options": {
                     "env_type": "parallel",
-                    "id": "sisl/pursuit-v5",
+                    "id": "sisl/pursuit-v6",
                     **PURSUIT,
                     "n_pursuers": 2,
                 }
@@ -524,7 +524,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
         ("no_such_package.maker", {}, "cannot import .* dotted path of an importable function"),
         (f"{HERE}.nobody", {}, "has no attribute 'nobody'"),
         (f"{HERE}.NOT_CALLABLE", {}, "must be callable, got int"),
-        ("mpe2.simple_spread_v3", {}, "got the module 'mpe2.simple_spread_v3'.* defines: .*parallel_env"),
+        ("mpe2.simple_spread_v4", {}, "got the module 'mpe2.simple_spread_v4'.* defines: .*parallel_env"),
         (f"{HERE}.no_environment", {}, r"int has no reset.* must be a ParallelEnv"),
         (
             f"{HERE}.no_environment",

@@ -66,7 +66,8 @@ def empty_folder(tmp_path, monkeypatch):
 def configured(kind, path, first=1):
     """Write 20 consecutive items to ``path``, and return a configuration that reads them."""
     configure, header, row = DATA[kind]
-    rows = [row.format(n=n, path=path, day=np.datetime64("2024-01-01") + n) for n in range(first, first + 20)]
+    days = {n: np.datetime64("2024-01-01") + np.timedelta64(n, "D") for n in range(first, first + 20)}
+    rows = [row.format(n=n, path=path, day=day) for n, day in days.items()]
     Path(path).write_text("\n".join([header, *rows]))
     return configure(path)
 

@@ -89,4 +89,4 @@ def test_factory_requires_max_episode_length() -> None:
 
 def test_example_factory_configuration_is_valid(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "simple_spread.yaml")
-    assert config.environment.factory == "mpe2.simple_spread_v3.parallel_env"
+    assert config.environment.factory == "mpe2.simple_spread_v4.parallel_env"

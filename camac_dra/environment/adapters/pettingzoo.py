@@ -16,7 +16,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 try:
     from pettingzoo import ParallelEnv
 except ModuleNotFoundError as error:
-    raise ImportError("parallel_env needs PettingZoo: pip install 'pettingzoo>=1.27,<1.28'") from error
+    raise ImportError("parallel_env needs PettingZoo: pip install 'pettingzoo>=1.27,<1.29'") from error
 
 Infos = dict[str, dict[str, Any]]
 

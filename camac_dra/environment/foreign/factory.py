@@ -42,18 +42,19 @@ from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
 from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.migrations.simulators import installed_factory
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
 from camac_dra.utils.schema.topology import SIMULATOR
 from camac_dra.utils.upload.local_files import with_local_paths
 
 # The optional libraries of environments: the requirement to install, by the module that is missing.
-_PETTINGZOO = ">=1.27,<1.28"  # as in setup.py
+_PETTINGZOO = ">=1.27,<1.29"  # as in setup.py
 LIBRARIES = {
     "lbforaging": "lbforaging",
     "rware": "rware",
     "vmas": "vmas",
-    "mpe2": "mpe2>=1.1,<1.2",
+    "mpe2": "mpe2>=1.2,<1.3",
     "pettingzoo": f"pettingzoo{_PETTINGZOO}",
     "pygame": "pygame-ce",
     "pymunk": f"pettingzoo[butterfly]{_PETTINGZOO}",
@@ -248,7 +249,7 @@ class ForeignFactory:
             name = self.path if module is None else f"{module}:{self.path}"
             return lambda **options: gymnasium.make(name, **options)
         try:
-            return import_callable(self.path, SETTING)
+            return import_callable(installed_factory(self.path, self.options), SETTING)
         except ConfigurationError as error:
             _check_installed(self.path, error)
             raise FactoryError(str(error)) from error.__cause__

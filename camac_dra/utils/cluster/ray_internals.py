@@ -180,14 +180,6 @@ def local_node_ids() -> set[str]:
     return find_node_ids()
 
 
-def enable_token_authentication() -> None:
-    """Make Ray send the user's token. Before 2.61, it does so only to a cluster that it finds by itself."""
-    from ray._private.authentication import authentication_token_setup
-
-    if hasattr(authentication_token_setup, "maybe_enable_token_auth_if_token_available"):
-        authentication_token_setup.maybe_enable_token_auth_if_token_available()
-
-
 def limited_connection_attempts() -> AbstractContextManager[None]:
     """Make `ray.init` give up after `CONNECT_ATTEMPTS` during the block, since it takes no deadline.
 

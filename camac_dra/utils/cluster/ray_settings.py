@@ -108,8 +108,6 @@ def join_ray(
     if address in ("", "local"):  # with these, Ray starts an instance that listens on the network
         raise ConfigurationError(f"the address of a Ray cluster must be HOST:PORT or auto, got {address!r}")
     set_environment_defaults()
-    if has_token():
-        ray_internals.enable_token_authentication()
     if job_environment() is not None:
         os.environ[OVERRIDE_JOB] = "1"
     is_loopback = address.rpartition(":")[0] in ("127.0.0.1", "localhost")

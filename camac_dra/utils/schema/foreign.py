@@ -59,7 +59,7 @@ class ForeignProblem(Section):
     factory: Annotated[str, AfterValidator(_check_factory)] | None = setting(
         None,
         "Give a Gymnasium id, or the dotted path of a class or function that creates a PettingZoo, RLlib, "
-        "Gymnasium or VMAS environment, such as mpe2.simple_spread_v3.parallel_env. It is imported, so name "
+        "Gymnasium or VMAS environment, such as mpe2.simple_spread_v4.parallel_env. It is imported, so name "
         "only code that you trust. The only other settings in this section that then apply are "
         "max_episode_length, those that need a factory and, for a network that reads neighbours, the "
         "topology and its channel. If null, the built-in allocation problem is used.",

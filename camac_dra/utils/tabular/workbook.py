@@ -73,7 +73,7 @@ def sheet_as_text(
     with _open_workbook(name, raw, max_bytes) as book:
         titles = book.sheet_names
         for title in [check_one_of(f"{name}: --sheet", sheet, titles, TraceError)] if sheet else titles:
-            cells = book.get_sheet_by_name(title)
+            cells = book.get_sheet_by_name(title, load_merged_cells=fill_merged)
             if cells.end is not None:
                 check_size(name, cells.end[0] + 1, cells.end[1] + 1)
                 text = io.StringIO()
