@@ -8,6 +8,9 @@ from runpy import run_path
 from setuptools import find_packages, setup
 from setuptools.command.egg_info import egg_info
 
+if sys.version_info < (3, 14):  # noqa: UP036 (pip runs this file before it reads python_requires)
+    sys.exit("CAMAC-DRA needs Python 3.14")
+
 ROOT = Path(__file__).parent
 VERSION = re.search(
     r'^__version__ = "(.+)"$', (ROOT / "camac_dra" / "__init__.py").read_text(), re.MULTILINE

@@ -1,7 +1,5 @@
 """Compile all inner loops ahead of their use: ``python -m camac_dra.precompile``."""
 
-from __future__ import annotations
-
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 

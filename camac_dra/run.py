@@ -18,8 +18,6 @@ for bad input. After a signal, a checkpoint is saved and the exit code is 130
 (Ctrl-C), 143 (SIGTERM) or 129 (SIGHUP).
 """
 
-from __future__ import annotations
-
 import argparse
 import atexit
 import gc

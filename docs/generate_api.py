@@ -1,9 +1,8 @@
 """Generate the pages in ``docs/api/`` from the public names' docstrings; ``make docs`` runs this."""
 
-from __future__ import annotations
-
 import inspect
 import re
+from annotationlib import Format
 from collections.abc import Iterator, Mapping
 from functools import cached_property
 from importlib import import_module
@@ -123,7 +122,7 @@ def _unquote(annotation: Any) -> Any:
 
 def _format_signature(name: str, function: Any) -> str:
     """Return a code block with the signature, one parameter per line if it is long."""
-    signature = inspect.signature(function)
+    signature = inspect.signature(function, annotation_format=Format.STRING)
     parameters: list[str] = []
     for parameter in signature.parameters.values():
         if parameter.kind is parameter.KEYWORD_ONLY and not any(text[0] == "*" for text in parameters):

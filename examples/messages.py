@@ -34,7 +34,7 @@ class SumOfMessages(BaseModel):
         own, neighbours = state[..., 0, :-1], state[..., 1:, :-1]
         return self.receive(own, self.encoder(neighbours), state[..., 1:, -1])
 
-    def make_decider(self, actor: Any) -> "SumDecider":
+    def make_decider(self, actor: Any) -> SumDecider:
         """Return the two halves of `forward`, for a deployment."""
         return SumDecider(self, actor)
 

@@ -10,8 +10,6 @@ Most of this file is the simulation, which stands in for your own system. To con
 as in docs/running_shop.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import math
@@ -185,7 +183,7 @@ class SimPyShop:
         while env.peek() <= until:
             env.step()
 
-    def _arrive(self, orders: list[Order]) -> Generator[simpy.Event, Any, None]:
+    def _arrive(self, orders: list[Order]) -> Generator[simpy.Event, Any]:
         for order in orders:
             yield self.env.timeout(max(order.release - self.env.now, 0))
             yield self._room.get(1)
@@ -197,7 +195,7 @@ class SimPyShop:
             if self._rng.random() < self._faults:
                 self._stop(self._rng.choice(list(self.machines.values())), self._rng.randint(5, 40))
 
-    def _work(self, order: Order, step: int, machine: Machine) -> Generator[simpy.Event, Any, None]:
+    def _work(self, order: Order, step: int, machine: Machine) -> Generator[simpy.Event, Any]:
         while self.env.now < machine.end:  # a stop moves the end
             yield self.env.timeout(machine.end - self.env.now)
         machine.order = order.machine = None
@@ -206,7 +204,7 @@ class SimPyShop:
             self.tardiness += order.weight * max(self.env.now - order.due, 0)
             self._close(order)
 
-    def _cancel(self, order: Order) -> Generator[simpy.Event, Any, None]:
+    def _cancel(self, order: Order) -> Generator[simpy.Event, Any]:
         yield self.env.timeout(self._rng.randint(1, 30))
         if order.number in self.open and order.machine is None:
             self._close(order)

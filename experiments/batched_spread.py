@@ -6,8 +6,6 @@ one reward for the whole team.
 Axes: B worlds, N agents, L landmarks.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

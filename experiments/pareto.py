@@ -18,8 +18,6 @@ ideal point, all demand is served immediately, at no cost and with perfect fairn
 A front has shape (P, O), for P points and O objectives. All objectives are maximized.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

@@ -1,7 +1,5 @@
 """The penalty game of Claus and Boutilier 1998, repeated 25 times as in Papoudakis et al. 2021."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import gymnasium

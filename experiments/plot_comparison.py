@@ -5,8 +5,6 @@ with the file that ``experiments/benchmarks/learning.py --json`` wrote. Bars are
 whiskers are 95 % intervals of the interquartile mean of the episodes' shares.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 from pathlib import Path

@@ -10,8 +10,6 @@ seconds per step. A process that exhausts its grant is paused until the next ste
 needs no privileges. With ``--shadow``, no process is paused, and the operating system schedules the cores.
 """
 
-from __future__ import annotations
-
 import argparse
 import multiprocessing
 import os

@@ -8,8 +8,6 @@ in objective space. The quality of a set of points is its hypervolume (Zitzler a
 Axes: E episodes, O objectives in the order of `OBJECTIVES`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
@@ -258,6 +256,6 @@ def _read_status(run: Path) -> str | None:
     """Return a run's recorded training status, or None if there is none."""
     try:
         status: str = json.loads((run / METRICS).read_text(encoding="utf-8"))["status"]
-    except (FileNotFoundError, ValueError, KeyError):
+    except FileNotFoundError, ValueError, KeyError:
         return None
     return status

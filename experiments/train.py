@@ -14,8 +14,6 @@ head's copy of the project, and a run with the user's own code works in the fold
 ``cluster/README.md`` explains how to sync one's files first, and how to quote URLs and lists.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import sys
@@ -152,7 +150,7 @@ def running_cluster() -> str | None:
     host, _, port = address.rpartition(":")
     try:
         socket.create_connection((host, int(port)), timeout=5.0).close()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return address
 

@@ -1,7 +1,5 @@
 """Search for hyperparameters: the same as ``python -m camac_dra.run tune``."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

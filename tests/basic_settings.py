@@ -1,7 +1,5 @@
 """The settings that a first program is likely to change, each with a base value and alternatives."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from camac_dra.coordination import ConflictResolver

@@ -5,8 +5,6 @@ tests. Tests that need Ray ask for ``ray_cluster``: one Ray per run, and a test 
 an actor alive fails.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 

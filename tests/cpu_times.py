@@ -4,8 +4,6 @@ Each pytest process moves into a control group of its own, which needs root and 
 Ray or server counts for the test that is running.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Generator

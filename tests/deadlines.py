@@ -1,7 +1,5 @@
 """A small problem with deadlines whose cheap hours move after training, and agents trained on it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

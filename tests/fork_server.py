@@ -5,10 +5,7 @@ Each worker is still a separate process that runs Ray's own script. On a node of
 has the node's network, processes, host name and files.
 """
 
-from __future__ import annotations
-
 import atexit
-import ctypes
 import fcntl
 import gc
 import importlib

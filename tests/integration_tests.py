@@ -1,7 +1,5 @@
 """End-to-end tests that train and deploy the configuration selected with pytest's ``--config FILE``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

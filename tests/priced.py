@@ -1,7 +1,5 @@
 """Small hourly traces with prices, for testing tuned baselines, savings and the savings report."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -4,8 +4,6 @@ Its programs are looked up in ``$KUBE/bin`` and on PATH; ``tests/tools/kubernete
 them. Without them, tests are skipped, or fail if ``CI`` is set. There are no nodes, so pods stay Pending.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -16,12 +14,10 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import urllib3
-
-Result = TypeVar("Result")
 
 SCRIPT = Path(__file__).parent / "tools" / "kubernetes.sh"
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kubectl", "etcd", "openssl")
@@ -41,7 +37,7 @@ def why_unavailable() -> str | None:
     return f"needs {missing} in $KUBE/bin or on PATH: see tests/tools/kubernetes.sh" if missing else None
 
 
-def eventually(condition: Callable[[], Result], seconds: float = 60.0) -> Result:
+def eventually[Result](condition: Callable[[], Result], seconds: float = 60.0) -> Result:
     """Poll ``condition`` and return its first truthy result. Fail after ``seconds``."""
     deadline = time.monotonic() + seconds
     pause = 0.05

@@ -4,8 +4,6 @@ It needs root and the programs of ``make install-servers``. Without them, tests 
 is set. Its users are system users that every Debian has.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

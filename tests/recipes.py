@@ -1,7 +1,5 @@
 """Reads a recipe from the manual."""
 
-from __future__ import annotations
-
 import re
 
 from tests.test_readme import ROOT, commands

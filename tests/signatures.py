@@ -1,7 +1,5 @@
 """A check that a public method can be called with given positional arguments and defaults."""
 
-from __future__ import annotations
-
 import ast
 import inspect
 

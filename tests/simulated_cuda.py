@@ -5,8 +5,6 @@ rules of https://pytorch.org/docs/stable/notes/cuda.html to every torch call. It
 threads, but does not look inside the backward pass or simulate kernels, streams or memory limits.
 """
 
-from __future__ import annotations
-
 import io
 import pickle
 import threading

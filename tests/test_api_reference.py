@@ -1,7 +1,5 @@
 """The API reference matches the docstrings and covers every public package."""
 
-from __future__ import annotations
-
 import pkgutil
 from importlib import import_module
 

@@ -1,7 +1,5 @@
 """Bad command lines, configurations and traces exit with code 2, print one error and write no files."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import re

@@ -1,7 +1,5 @@
 """The command that makes the table of results on third-party environments."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json

@@ -1,7 +1,5 @@
 """``pytest --benchmark``: every benchmark runs with ``--quick`` and writes its results."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The main guarantees of the coordination package. Detailed tests are in ``tests/coordination``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

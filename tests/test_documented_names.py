@@ -1,7 +1,5 @@
 """Every name that the manual, the examples and the specification show exists."""
 
-from __future__ import annotations
-
 import pkgutil
 import re
 from collections.abc import Iterator
@@ -36,7 +34,7 @@ def shown_names(text: str) -> Iterator[str]:
 def exists(name: str) -> bool:
     try:
         pkgutil.resolve_name(name)
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
     return True
 

@@ -1,7 +1,5 @@
 """The environment package's main guarantees; ``tests/environment`` covers the details."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

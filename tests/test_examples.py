@@ -1,7 +1,5 @@
 """Each example runs by the command in its docstring, and gives the announced result."""
 
-from __future__ import annotations
-
 import ast
 import csv
 import json

@@ -1,7 +1,5 @@
 """Each of the test suite's guards detects a deliberately injected fault."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

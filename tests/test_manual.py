@@ -1,7 +1,5 @@
 """The manual's index is complete, and its examples and tables of keys and settings agree with the code."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Public behaviour of the models package. Detailed tests are in ``tests/models``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Every form of a conflict resolver works in every place that takes one, and is stored with a run."""
 
-from __future__ import annotations
-
 import itertools
 import json
 from copy import deepcopy

@@ -1,7 +1,5 @@
 """Every output outlives a Ray job, and simultaneous commands never share a folder."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import re

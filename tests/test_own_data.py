@@ -1,7 +1,5 @@
 """The manual's recipes for one's own data give results that were worked out independently."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

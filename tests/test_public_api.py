@@ -1,7 +1,5 @@
 """The core API: its signatures, a complete script, and every basic setting."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

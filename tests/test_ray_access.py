@@ -1,7 +1,5 @@
 """A Ray instance started by the package accepts only clients that have its token."""
 
-from __future__ import annotations
-
 import importlib
 import os
 import socket

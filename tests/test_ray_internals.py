@@ -4,8 +4,6 @@
 `tests.training.test_ray_session` the process groups, and `tests.utils.test_actor_watch` the table of actors.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import logging

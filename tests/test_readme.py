@@ -1,7 +1,5 @@
 """The code and commands in the documentation run as written."""
 
-from __future__ import annotations
-
 import argparse
 import re
 import runpy

@@ -1,8 +1,7 @@
 """Repository hygiene: locked versions, make targets, package metadata and file formats."""
 
-from __future__ import annotations
-
 import importlib.metadata
+import inspect
 import os
 import re
 import shutil
@@ -46,7 +45,7 @@ def tracked_files(root: Path) -> list[Path]:
             ["git", "ls-files"], cwd=root, capture_output=True, text=True, check=True
         ).stdout
         return [root / name for name in listing.splitlines() if (root / name).is_file()]
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return [path for folder in ("camac_dra", "tests") for path in (root / folder).rglob("*.py")]
 
 
@@ -291,3 +290,18 @@ def test_changelog_and_license_are_up_to_date(root: Path) -> None:
     assert f"## {camac_dra.__version__}" in (root / "CHANGELOG.md").read_text()
     license_text = (root / "LICENSE").read_text()
     assert license_text.startswith("MIT License\n\nCopyright (c) 2024 Mudd Sair Sharif and contributors")
+
+
+@pytest.mark.slow
+def test_the_annotations_of_every_function_and_class_can_be_evaluated(root: Path) -> None:
+    """`inspect.signature` evaluates them, and Ray calls it for every actor and task."""
+    for file in (root / "camac_dra").rglob("[!_]*.py"):
+        module = importlib.import_module(".".join(file.relative_to(root).with_suffix("").parts))
+        own = [
+            value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__
+        ]
+        members = [member for value in own if inspect.isclass(value) for member in vars(value).values()]
+        for definition in (module, *own, *members):
+            function = getattr(definition, "__func__", definition)
+            if inspect.ismodule(function) or inspect.isclass(function) or inspect.isfunction(function):
+                inspect.get_annotations(function)

@@ -1,7 +1,5 @@
 """The command line: results, exit codes, messages, and no partial output."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

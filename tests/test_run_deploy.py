@@ -1,7 +1,5 @@
 """The ``deploy`` command: agreement with evaluation, summaries, events, and errors for bad input."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

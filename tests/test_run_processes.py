@@ -1,7 +1,5 @@
 """The command line in subprocesses: whole jobs, signals, ``kill -9``, and a full disk."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Every built-in scenario is listed, trains, and satisfies the same invariants."""
 
-from __future__ import annotations
-
 import os
 import re
 import shutil

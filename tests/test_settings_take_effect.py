@@ -1,7 +1,5 @@
 """A setting or an assignment takes effect or is refused."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest

@@ -1,7 +1,5 @@
 """The simulated GPU accepts and rejects the same operations as CUDA."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 from types import SimpleNamespace

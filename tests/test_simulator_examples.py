@@ -1,7 +1,5 @@
 """The rules, configurations and tables of experiments/simulators/. None of this needs a simulator."""
 
-from __future__ import annotations
-
 import importlib
 import sys
 

@@ -1,7 +1,5 @@
 """The code printed in the specification runs. The document is not part of this repository."""
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

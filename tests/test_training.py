@@ -1,7 +1,5 @@
 """Public behaviour of the training package. Detailed tests are in ``tests/training``."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

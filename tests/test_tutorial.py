@@ -1,7 +1,5 @@
 """The tutorial's commands run in order and print the output that it shows."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import shutil

@@ -1,7 +1,5 @@
 """No consumer passes off starting weights as trained, or an unfinished run as finished."""
 
-from __future__ import annotations
-
 import json
 import shutil
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The public API of `camac_dra.utils`; detailed tests are in ``tests/utils``."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The ``benchmark`` command."""
 
-from __future__ import annotations
-
 import argparse
 import os
 from pathlib import Path

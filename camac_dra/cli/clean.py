@@ -1,7 +1,5 @@
 """The ``clean`` command."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The options ``--data`` and ``--schedule``: a scenario's own input, and a job shop's output."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Iterator, Mapping
 from itertools import chain

@@ -1,7 +1,5 @@
 """The ``doctor`` command: find problems on this machine that would break or slow down a run."""
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import importlib.metadata

@@ -1,7 +1,5 @@
 """Options that several commands share."""
 
-from __future__ import annotations
-
 from camac_dra.utils.command_line import SIZE, flag, option, output_option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 

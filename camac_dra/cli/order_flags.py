@@ -1,7 +1,5 @@
 """The options that say how to read the table of orders in ``--data``."""
 
-from __future__ import annotations
-
 import argparse
 import re
 from collections.abc import Collection, Mapping

@@ -1,7 +1,5 @@
 """Helpers that tell the user where results are stored, and that format shell commands for the user to run."""
 
-from __future__ import annotations
-
 import re
 import socket
 import sys

@@ -1,7 +1,5 @@
 """An agent: a policy, a state, and a mailbox on a message bus."""
 
-from __future__ import annotations
-
 import contextlib
 import inspect
 import logging

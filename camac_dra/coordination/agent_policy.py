@@ -1,7 +1,5 @@
 """The policy through which an `Agent` uses its model."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

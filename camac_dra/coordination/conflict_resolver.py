@@ -1,7 +1,5 @@
 """Division of a contested resource among the agents that claim it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
@@ -177,7 +175,7 @@ def _parse_claim(conflict: Conflict) -> Conflict:
         requested = float(requested)
         weight = float(weight)
         valid = isinstance(agent, str) and isinstance(resource, str)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         valid = False
     if not valid:
         raise AllocationError(f"each conflict must be a tuple {_CLAIM}, got {conflict!r}")

@@ -1,7 +1,5 @@
 """The environment as an agent in a Ray actor sees it: names, spaces and topology, without a simulation."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NoReturn
 

@@ -3,8 +3,6 @@
 Axes: R resources, T times, F future steps.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import Counter, deque
 from collections.abc import Callable

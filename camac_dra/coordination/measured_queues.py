@@ -5,8 +5,6 @@ The queue sizes are measured. The time that work has spent waiting is inferred f
 Axes: N agents, R resources, T past steps. Arrays have a leading environment axis of size 1.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import fields, replace
 from datetime import datetime

@@ -9,8 +9,6 @@ A message travels as follows:
 4. `MessageBus.receive` reads the message from the inbox.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import time

@@ -1,7 +1,5 @@
 """The call of an `Agent.receive_message`, whose override may take the sender in several ways, or omit it."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable
 from functools import lru_cache, partial

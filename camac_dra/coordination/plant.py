@@ -3,8 +3,6 @@
 Axes: N agents, R resources, K capacity groups, F future steps, H steps that forecasts cover.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from abc import ABC, abstractmethod

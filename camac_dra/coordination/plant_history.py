@@ -3,8 +3,6 @@
 Axes: T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import io
 import logging
 import math

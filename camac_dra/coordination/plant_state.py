@@ -3,8 +3,6 @@
 Axes: N agents, R resources, K capacity groups, L action levels.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from typing import Any
 

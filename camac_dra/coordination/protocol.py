@@ -4,8 +4,6 @@ In each step, the agents read their messages, choose actions and agree on their 
 then allocates the resources.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import sys

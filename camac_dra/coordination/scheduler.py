@@ -1,7 +1,5 @@
 """The order in which agents take their turns within a step."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Mapping, Sequence
 from typing import Literal, get_args

@@ -1,7 +1,5 @@
 """State sharing between agents: each agent publishes its latest state on a topic of the message bus."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The Python entry point that runs a user's subclass of `Agent` as Ray actors."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

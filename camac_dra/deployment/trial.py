@@ -3,8 +3,6 @@
 The agents run as Ray actors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, L prices, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Protocol
 

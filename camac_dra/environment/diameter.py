@@ -1,7 +1,5 @@
 """The diameter of a graph: the longest shortest path, in hops. Axes: N nodes, E edges."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 from scipy import sparse

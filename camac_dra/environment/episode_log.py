@@ -4,8 +4,6 @@
 state replays the log, so scenarios and observers need no serialisation code.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from itertools import groupby

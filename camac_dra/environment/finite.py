@@ -3,8 +3,6 @@
 Axes: B environments, N agents.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

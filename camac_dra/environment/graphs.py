@@ -1,7 +1,5 @@
 """The NetworkX graphs behind a `Topology`: generated, or read from a file."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from collections.abc import Sequence

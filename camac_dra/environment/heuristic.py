@@ -1,7 +1,5 @@
 """The interface through which trained policies and heuristics are evaluated."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from typing import Any, Protocol
 

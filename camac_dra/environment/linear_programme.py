@@ -1,7 +1,5 @@
 """A wrapper around the HiGHS linear programming solver, used to compute plans and upper bounds."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Literal

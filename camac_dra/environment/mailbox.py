@@ -3,8 +3,6 @@
 Axes: B environments, N senders, n receivers, M neighbours, F numbers in a message, D steps of history.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

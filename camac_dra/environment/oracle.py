@@ -7,8 +7,6 @@ the policies have only discrete actions. It never exceeds a capacity, so it caus
 Axes, always in this order: T steps, B environments, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

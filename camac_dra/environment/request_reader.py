@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

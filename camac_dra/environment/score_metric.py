@@ -1,7 +1,5 @@
 """The names of the episode metrics, and the one by which policies are ranked."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass

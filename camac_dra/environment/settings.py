@@ -4,8 +4,6 @@ They extract validated sections from a configuration, which may be an object or 
 random generators from a seed.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

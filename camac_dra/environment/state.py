@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields, is_dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pure functions for one step of B environments: building the state, and turning requests into grants."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any

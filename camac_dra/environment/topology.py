@@ -323,7 +323,7 @@ class Topology:
             raise TopologyError(f"an edge must join two different agents, got {agent1!r} twice")
         try:
             length = float(weight)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             length = math.nan
         if not 0.0 <= length < math.inf:
             raise TopologyError(

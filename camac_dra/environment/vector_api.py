@@ -4,8 +4,6 @@ It is implemented by ``VectorEnvironment`` (the allocation problem) and the subc
 ``ThirdPartyEnvironment``. The env runner that collects training samples uses only this interface.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 

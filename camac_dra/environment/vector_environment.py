@@ -566,7 +566,8 @@ class VectorEnvironment:
         self.state = build_state(self.dynamics, self._tile(self.dynamics.draw(rng, 0)), 0, weights, world)
         self._episode += 1
         auctions = config.has_auctions
-        self._totals = Totals((*weights.shape, self.num_resources), self.num_groups, auctions=auctions)
+        envs, agents = weights.shape
+        self._totals = Totals((envs, agents, self.num_resources), self.num_groups, auctions=auctions)
         self._preferences.begin(self._rngs["preference"])
         self._objective = Objective.of(weights, self.constraints, config)
         self._reward_objective = self._objective

@@ -6,8 +6,6 @@ state. Version 1 stores that state as one flat vector, while version 3 has one e
 Axes: N agents, R resources, K capacity groups, F observation features.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Reads the held actions of a training state up to version 0.3.0, which has at most one for each agent."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

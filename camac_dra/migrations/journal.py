@@ -10,8 +10,6 @@ separate process had sent it. `session_name` makes up the name of that process.
 Reading a journal runs no code: anything other than plain data raises `pickle.UnpicklingError`.
 """
 
-from __future__ import annotations
-
 import pickle
 import struct
 import zlib
@@ -19,12 +17,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from io import BytesIO
 from itertools import chain
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-Envelope: TypeAlias = tuple[str, bytes]  # (sender, pickled message)
-Marks: TypeAlias = list[tuple[str, str, int]]
+type Envelope = tuple[str, bytes]  # (sender, pickled message)
+type Marks = list[tuple[str, str, int]]
 """(recipient, sender session, last acknowledged sequence number)"""
-Runs: TypeAlias = list[tuple[str, str, int, int, bytes]]
+type Runs = list[tuple[str, str, int, int, bytes]]
 """(recipient, sender session, first sequence number, message count, pickled envelopes)"""
 
 TABLES = {

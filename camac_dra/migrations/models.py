@@ -1,7 +1,5 @@
 """Convert version 1 model files, written by commit 05a069e, to version 2."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Axes: N agents, R resources, K capacity groups, F observation features.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -4,8 +4,6 @@ To retire a setting, remove it from the schema and add it to `REPLACED`. If the 
 result, add it to `WITHOUT_EFFECT` instead.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field

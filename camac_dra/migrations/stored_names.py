@@ -1,7 +1,5 @@
 """The module paths that stored files name, and where their classes are now."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 from importlib import import_module

@@ -1,7 +1,5 @@
 """The joint policy, which maps observations to actions in training, evaluation and deployment."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -537,7 +535,7 @@ class JointPolicy:
         expected = self._observation_shape
         try:
             return np.asarray(observation, np.float32).size == math.prod(expected) or not expected
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
 
     def _check_flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:

@@ -1,7 +1,5 @@
 """The actor network of a single policy."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Per-agent spaces of a third-party environment, as stored in a checkpoint."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -18,8 +18,6 @@ A custom model needs a constructor with ``input_size`` and ``output_size`` and a
 Pass any other constructor arguments to ``super().__init__`` by keyword, so that `BaseModel.save` stores them.
 """
 
-from __future__ import annotations
-
 import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The check that a `BoardModel` decides alike in one process and in many."""
 
-from __future__ import annotations
-
 import traceback
 
 import numpy as np

@@ -8,8 +8,6 @@ Axes: S steps, n agents, L rows per agent, X columns, F features, P rows without
 K boards with notes, C numbers per note, Q bidders, R rows of bidders.
 """
 
-from __future__ import annotations
-
 import threading
 from abc import abstractmethod
 from collections.abc import Callable

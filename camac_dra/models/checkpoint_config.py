@@ -1,7 +1,5 @@
 """The configuration with which a checkpoint's agents are evaluated or deployed."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -14,8 +14,6 @@ A checkpoint is validated, written to a temporary folder, synced to disk and ren
 checkpoint's name is complete and holds finite weights. Loading never unpickles arbitrary objects.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging
@@ -225,7 +223,7 @@ def read_part(manifest: Manifest, name: str) -> bytes:
 def _read(path: Path, max_bytes: int) -> bytes:
     try:
         return read_file(path, max_bytes)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise CheckpointError(
             f"{path.parent}: is not a complete checkpoint: {path.name} is missing"
         ) from None

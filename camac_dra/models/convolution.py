@@ -1,7 +1,5 @@
 """The convolutional encoder that built-in networks use for pictures."""
 
-from __future__ import annotations
-
 import math
 
 import torch

@@ -4,8 +4,6 @@ Axes: B environments, n agents of one decider, m agents that were heard, M neigh
 O network outputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol

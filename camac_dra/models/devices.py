@@ -4,18 +4,14 @@
 in ordinary attributes, such as constants and its last activations.
 """
 
-from __future__ import annotations
-
 import copy
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from torch import nn
 from torch.overrides import TorchFunctionMode
-
-Network = TypeVar("Network", bound=nn.Module)
 
 _TORCH_ATTRIBUTES = frozenset(vars(nn.Module()))
 
@@ -25,7 +21,7 @@ def device_of(network: nn.Module) -> torch.device:
     return next((parameter.device for parameter in network.parameters()), torch.device("cpu"))
 
 
-def move_to(network: Network, device: torch.device | str) -> Network:
+def move_to[Network: nn.Module](network: Network, device: torch.device | str) -> Network:
     """Move a network to ``device`` in place, and return the network.
 
     Tensors in ordinary attributes are moved too, including tensors inside containers.
@@ -53,7 +49,7 @@ def _move_value(value: Any, device: torch.device | str) -> Any:
     return value
 
 
-def copy_to_cpu(network: Network) -> Network:
+def copy_to_cpu[Network: nn.Module](network: Network) -> Network:
     """Return a deep copy with all tensors on the CPU, so that it can be unpickled without a GPU."""
     with _CopyingToCpu():
         copied = copy.deepcopy(network)

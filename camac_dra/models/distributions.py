@@ -5,8 +5,6 @@ Their inputs have shape ``(O, rows)``, where ``O`` is the number of network outp
 action components, and ``W`` is the number of categories of the largest component.
 """
 
-from __future__ import annotations
-
 import math
 from abc import ABC, abstractmethod
 from functools import cached_property

@@ -1,7 +1,5 @@
 """A self-contained, single-agent implementation of deep Q-learning."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable, Sequence
 from functools import cached_property

@@ -5,8 +5,6 @@ computed from the critic's own predictions. Both computations require the networ
 the same observation and weights. Dropout and batch statistics would violate this requirement.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import Any

@@ -1,7 +1,5 @@
 """Builds the networks of a policy from the configuration."""
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections import OrderedDict

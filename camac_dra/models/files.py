@@ -1,7 +1,5 @@
 """Saves and loads tensors, plain values and model files, without ever executing code from a file."""
 
-from __future__ import annotations
-
 import io
 import logging
 import pickletools

@@ -1,12 +1,10 @@
 """Building blocks of networks: fully connected layers, a recurrent torso, and a helper for entity inputs."""
 
-from __future__ import annotations
-
 import itertools
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from torch import nn
@@ -20,7 +18,6 @@ HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # initial policies are nearly uniform (Andrychowicz et al. 2021)
 MIN_NORMALIZED_WIDTH = 8  # layer normalisation removes two degrees of freedom, which a narrower layer needs
 
-Network = TypeVar("Network", bound=nn.Module)
 Seed = int | torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 ACTIVATIONS: dict[str, type[nn.Module]] = {"relu": nn.ReLU, "elu": nn.ELU, "tanh": Tanh}

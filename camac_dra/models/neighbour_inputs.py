@@ -3,8 +3,6 @@
 Axes: B environments, N agents, M neighbours, F features.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Iterable, Mapping, Set
 from itertools import islice
 from typing import Any

@@ -3,8 +3,6 @@
 A policy can be loaded for its training environment or for a compatible one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A standalone actor-critic network for use with a `Trainer`. Configured runs use ``factory.py`` instead."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A replay buffer for off-policy learning."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, fields
 from typing import Any
 

@@ -11,8 +11,6 @@ ordinary mean and variance.
 Axes: F features, K orders of magnitude.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import cached_property, reduce
 

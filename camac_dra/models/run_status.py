@@ -1,7 +1,5 @@
 """The training status of a checkpoint, with caveats for an unfinished run or starting weights."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence
@@ -125,5 +123,5 @@ def _read_record(file: Path) -> dict[str, Any]:
     """Return the object in a JSON file, or an empty one if the file is missing or damaged."""
     try:
         return {**json.loads(file.read_bytes())}
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         return {}

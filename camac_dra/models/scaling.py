@@ -8,8 +8,6 @@ moments do not depend on the order in which the environment runners deliver thei
 ``robust_moments.py`` keeps outliers out of the observation moments.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass

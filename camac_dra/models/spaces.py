@@ -1,7 +1,5 @@
 """Gymnasium spaces as plain data, for checkpoints and model files."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

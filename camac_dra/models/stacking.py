@@ -4,12 +4,10 @@ A stack has the interface of its members. Its tensors are theirs, joined along t
 its rows into P consecutive blocks of equal size: the first member reads the first block, and so on.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Collection, Hashable, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from torch import nn
@@ -18,15 +16,11 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.layers import (
     ACTIVATIONS,
     MLP,
-    Network,
     RecurrentTorso,
     ResourceTorso,
     _LinearByResource,
 )
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
-
-ActorT = TypeVar("ActorT", bound=Actor)
-Key = TypeVar("Key", bound=Hashable)
 
 ACTING_PARTS = ("observation_scaler", "torso", "output")
 MAX_ROWS = 8192  # of a stack; a larger one is hardly faster, and its activations need more memory
@@ -102,7 +96,7 @@ _STACKED_CLASSES: dict[type[nn.Module], type[nn.Module]] = {
 }
 
 
-def stackable(kind: type[Network]) -> type[Network]:
+def stackable[Network: nn.Module](kind: type[Network]) -> type[Network]:
     """Declare that a class, though not its subclasses, also works with the joined tensors of a stack."""
     _STACKED_CLASSES[kind] = kind
     return kind
@@ -164,7 +158,7 @@ def _layout(module: nn.Module) -> list[Any] | None:
     ]
 
 
-def stack_actors(actors: Sequence[ActorT], parts: Collection[str] = ACTING_PARTS) -> ActorT:
+def stack_actors[ActorT: Actor](actors: Sequence[ActorT], parts: Collection[str] = ACTING_PARTS) -> ActorT:
     """Return a stack of actors that passed `can_stack`, or the actor itself if there is only one.
 
     The stack has the actors' current weights, and its gradients flow back to their parameters.
@@ -172,7 +166,7 @@ def stack_actors(actors: Sequence[ActorT], parts: Collection[str] = ACTING_PARTS
     return actors[0] if len(actors) == 1 else _join(actors, parts)
 
 
-def stack_networks(networks: Sequence[Network]) -> Network:
+def stack_networks[Network: nn.Module](networks: Sequence[Network]) -> Network:
     """Return a stack with its own copy of the networks' tensors, which can be trained apart from them."""
     with torch.no_grad():
         stack = copy.deepcopy(_join(networks, networks[0]._modules))
@@ -202,7 +196,7 @@ def _join(modules: Sequence[Any], parts: Collection[str]) -> Any:
     return stack
 
 
-def plan_stacks(rows: Mapping[Key, int], *, padded: bool = False) -> list[list[Key]]:
+def plan_stacks[Key: Hashable](rows: Mapping[Key, int], *, padded: bool = False) -> list[list[Key]]:
     """Divide networks into stacks, given the number of rows that each has to process.
 
     The members of a stack have equally many rows or, if the caller pads them, at least half of the first's.

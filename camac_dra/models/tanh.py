@@ -4,8 +4,6 @@ Torch delegates tanh to Intel's MKL. On AMD processors, MKL's tanh is seven time
 takes a fifth of the time of a PPO iteration. The results of the two implementations differ only by rounding.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

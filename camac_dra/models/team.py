@@ -1,7 +1,5 @@
 """The agents, their observation and action spaces, and the mapping from agents to policies."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import asdict, dataclass, field

@@ -1,7 +1,5 @@
 """Fits a policy from a third-party environment to other agents, another order of them, or another graph."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from camac_dra.environment.foreign.neighbours import LinkTable, communication_graph

@@ -1,7 +1,5 @@
 """State-value and action-value (Q) networks."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict
 from functools import partial

@@ -3,8 +3,6 @@
 No environment is created, so no code named by the checkpoint is imported.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Axes: D discrete components, each padded to W choices, and C continuous components.
 """
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

@@ -7,8 +7,6 @@ is unchanged.
 Axes: T steps, B environments, N agents, n agents of a module, D finished episodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Any, ClassVar, Self

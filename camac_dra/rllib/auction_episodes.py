@@ -7,8 +7,6 @@ conflict. A conflict's rows are consecutive, the highest bid first.
 Axes: T steps, B environments, K capacity groups, R resources, Q bids.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

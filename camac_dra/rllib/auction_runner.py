@@ -3,8 +3,6 @@
 Axes: B environments, N agents, K capacity groups, R resources, Q bids.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple

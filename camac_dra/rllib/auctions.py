@@ -5,8 +5,6 @@ scores. PPO has a ratio for each rank that the resolver can use. Instead of a cr
 mean return of several rollouts of the same problem. The algorithm, the learner and the loss are RLlib's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any, Self
 

@@ -6,8 +6,6 @@ observation, a bid has a *span*: the start and the end of its step's rows, and t
 Axes: B environments, N agents, L rows per agent, X columns, P stored rows, Q bids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

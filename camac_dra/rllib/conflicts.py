@@ -1,7 +1,5 @@
 """RLlib callback for conflict resolution and conflict metrics."""
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable
 from functools import cached_property

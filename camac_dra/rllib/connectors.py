@@ -9,8 +9,6 @@ A checkpoint cannot store connectors, so the saved actor must reproduce their ef
 Any other non-default connector is rejected.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

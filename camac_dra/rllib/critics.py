@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents, n agents of a module, D finished episodes, F features of an agent.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 from typing import Any

@@ -1,7 +1,5 @@
 """Action distributions for RLlib's losses: a faster categorical one, and an auction."""
 
-from __future__ import annotations
-
 from functools import cached_property
 from typing import Any
 

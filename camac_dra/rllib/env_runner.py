@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents.
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence

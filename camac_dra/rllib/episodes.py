@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents, n agents of a module, M modules, D finished episodes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property

@@ -6,8 +6,6 @@ runner's process died, but an environment that returns NaN fails again after eve
 `raise_reported_errors` makes the algorithm raise them in the driver.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

@@ -3,8 +3,6 @@
 ``tests/rllib/test_internals.py`` checks each against the installed RLlib.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable
 from typing import Any

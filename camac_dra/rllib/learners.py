@@ -1,7 +1,5 @@
 """Learners that stay synchronised even if their batches differ in size or are empty."""
 
-from __future__ import annotations
-
 import math
 import os
 import warnings

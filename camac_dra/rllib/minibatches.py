@@ -4,8 +4,6 @@ A minibatch consists of whole blocks. A block is a row, a recurrent network's se
 conflict, those of one step if agents talk, or the consecutive steps that V-trace reads together.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """The RLModules' common parts: the keys of their ``model_config``, their actor, and the batch readers."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

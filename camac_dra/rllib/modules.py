@@ -4,8 +4,6 @@ An observation is an array, or a Dict of an array and an ``action_mask``, as in 
 Each module has an ``actor`` whose weights can be stored unchanged in a project checkpoint.
 """
 
-from __future__ import annotations
-
 from dataclasses import asdict
 from typing import Any
 

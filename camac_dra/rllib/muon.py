@@ -1,7 +1,5 @@
 """The learner of ``training.optimizer: muon``."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import torch

@@ -1,7 +1,5 @@
 """Agent-to-policy mappings for RLlib, and export of RLlib-trained policies as project checkpoints."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace

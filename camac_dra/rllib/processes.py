@@ -1,7 +1,5 @@
 """The processes of a run's RLlib algorithm: starting those that fit, noticing their loss, and ending them."""
 
-from __future__ import annotations
-
 import logging
 import math
 import sys

@@ -1,7 +1,5 @@
 """The parts of RLlib that do not work with arrays, each refused by name before training."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from functools import partial
 from typing import Any

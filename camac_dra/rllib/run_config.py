@@ -1,7 +1,5 @@
 """The translation of a run's settings into an RLlib configuration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig

@@ -1,7 +1,5 @@
 """The environment, callbacks and env runner with which RLlib samples for a run."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Axes: B environments, N agents.
 """
 
-from __future__ import annotations
-
 import time
 import uuid
 from collections.abc import Callable, Collection, Hashable, Sequence

@@ -3,13 +3,11 @@
 It trains one of RLlib's algorithms, and writes the same kind of run folder as the project's own trainer.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import asdict
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -36,8 +34,6 @@ from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
 from camac_dra.utils.errors import ClusterError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import Interrupter
-
-Result = TypeVar("Result")
 
 # The project's metric names, mapped to RLlib's
 _METRIC_KEYS = {
@@ -250,7 +246,7 @@ class RLlibTraining:
         while not self._attempt(lambda: True):
             time.sleep(IDLE_SECONDS)
 
-    def _attempt(self, work: Callable[[], Result]) -> Result | None:
+    def _attempt[Result](self, work: Callable[[], Result]) -> Result | None:
         """Return ``work()``, after starting the algorithm if necessary; None if processes are missing."""
         if self._processes is not None and self._processes.lost:
             self._give_up(self._processes.lost)

@@ -3,8 +3,6 @@
 This project's own trainer, which does not use RLlib's algorithms, scales observations in the same way.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
@@ -208,7 +206,7 @@ def _trained_moments(learner: Any, updated: set[str]) -> dict[str, RunningMoment
     def is_trained(name: str) -> bool:
         try:
             return bool(learner.should_module_be_updated(name, None))
-        except (AttributeError, TypeError):
+        except AttributeError, TypeError:
             return name in updated
 
     actors = _get_actors(learner.module)

@@ -5,8 +5,6 @@ that raised an exception. It also waits forever if the learner thread or all env
 classes here report these failures instead. An env runner whose process was lost is still restarted.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import traceback

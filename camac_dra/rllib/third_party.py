@@ -1,7 +1,5 @@
 """A user's ``MultiAgentEnv`` in an RLlib configuration, as a third-party environment of this project."""
 
-from __future__ import annotations
-
 import re
 import sys
 from collections.abc import Callable, Hashable, Mapping

@@ -5,8 +5,6 @@ modifications. Classes that only shape rewards or log data are harmless. To dete
 the environment is run for a few steps.
 """
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass

@@ -3,8 +3,6 @@
 Shapes: J rows, D distinct cells in a column.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace

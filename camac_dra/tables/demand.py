@@ -3,8 +3,6 @@
 Shapes: T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace

@@ -3,8 +3,6 @@
 Shapes: C columns, J rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import UTC, tzinfo

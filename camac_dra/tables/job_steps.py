@@ -6,8 +6,6 @@ their parent job. If an id is too wide for its column, ``sacct`` truncates the i
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

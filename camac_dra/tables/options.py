@@ -1,7 +1,5 @@
 """The user's options for reading a table, and the code that finds the columns they refer to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

@@ -3,8 +3,6 @@
 Shapes: J operations.
 """
 
-from __future__ import annotations
-
 import pickle
 import re
 import zlib

@@ -12,8 +12,6 @@ apply to resources as well as to agents.
 Shapes: J rows, T steps, N agents, R resources, A amount columns.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from contextlib import suppress

@@ -11,8 +11,6 @@ A row may be one of the following:
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

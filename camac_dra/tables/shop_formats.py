@@ -10,8 +10,6 @@ An instance begins with its numbers of orders and machines, after any lines of d
 In a file of several instances, each has a title: either ``instance NAME`` or Taillard's ``Nb of jobs, ...``.
 """
 
-from __future__ import annotations
-
 import io
 import math
 import re

@@ -1,7 +1,5 @@
 """The size limits of shops and their files, and checks of a shop as a whole."""
 
-from __future__ import annotations
-
 import re
 from itertools import accumulate
 
@@ -65,7 +63,7 @@ def check_size(subject: str, shop: Shop, plain: bool) -> None:
     else:
         together = orders if shop.release is None else np.unique(shop.release, return_counts=True)[1].max()
         _check_limit(subject, machines, MAX_BOOK_MACHINES, "machines")
-        _check_limit(subject, together, MAX_RELEASED_TOGETHER, "orders with the same release")
+        _check_limit(subject, int(together), MAX_RELEASED_TOGETHER, "orders with the same release")
     limit = MAX_ORDERS_X_ROUTE if plain else MAX_BOOK_ORDERS_X_ROUTE
     longest = int(shop.position.max()) + 1
     _check_limit(subject, orders * longest, limit, "orders x operations on the longest route")

@@ -6,8 +6,6 @@ work may wait). If the rows are charging sessions of electric vehicles, their du
 Shapes: J rows, T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """A short summary of how a table was read, for the user to check."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -3,8 +3,6 @@
 Shapes: J rows, D distinct cells in a column.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A cache of parsed traces, since a run builds dozens of environments from the same small files."""
 
-from __future__ import annotations
-
 import copy
 import hashlib
 import pickle
@@ -9,17 +7,15 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.utils.errors import TraceError
 
-Result = TypeVar("Result")
-
 _MAX_BYTES = 2**22  # of a file; the tables of larger ones are not kept in memory
 
 
-def read_cached(paths: Sequence[str | None], read: Callable[..., Result], *arguments: Any) -> Result:
+def read_cached[Result](paths: Sequence[str | None], read: Callable[..., Result], *arguments: Any) -> Result:
     """Return ``read(*arguments)``, which may depend only on the arguments and on the files at ``paths``.
 
     A recent result is reused if the files have the same contents. The caller owns the returned copy.

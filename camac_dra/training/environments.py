@@ -1,7 +1,5 @@
 """Builds environments from configurations, and validates a training setup before a run starts."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """The life cycle of a training run: set-up, training, resuming and the final evaluation."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """The global random generators, which users' reward functions, models and callbacks may use."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterator
 from contextlib import contextmanager

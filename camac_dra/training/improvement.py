@@ -1,7 +1,5 @@
 """The test of whether a run was still improving when it reached its limit."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The trained agents from which a run starts if it has a ``training.initial_checkpoint``."""
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Iterator, Mapping

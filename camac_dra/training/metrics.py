@@ -1,7 +1,5 @@
 """Training metrics: `MetricsTracker`, `Counters`, and the `TrainingHistory` stored in ``metrics.json``."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
@@ -127,7 +125,7 @@ def _to_float(name: str, value: Any) -> float:
     try:
         if not isinstance(value, (bool, str)) and np.ndim(value) == 0:
             return float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         pass
     raise ConfigurationError(f"metric {name!r} must be a number, got {value!r}")
 

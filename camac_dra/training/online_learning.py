@@ -1,7 +1,5 @@
 """Online learning for a trained policy: the choice of its learner, and a simulation without Ray."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pkgutil import resolve_name
 from typing import Any

@@ -1,7 +1,5 @@
 """Runs a training algorithm in a Ray actor that reserves a GPU anywhere in the cluster."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """Brings the scores of a resumed run's checkpoints to the scale of its new ones."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable
 from contextlib import suppress

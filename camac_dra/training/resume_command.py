@@ -1,7 +1,5 @@
 """The shell command that continues a run."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """The ``Trainer`` class, which trains a user-supplied model in place without creating a run folder."""
 
-from __future__ import annotations
-
 import math
 import weakref
 from collections.abc import Iterator, Mapping

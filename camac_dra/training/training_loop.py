@@ -1,7 +1,5 @@
 """The training loop: iterate, evaluate, checkpoint and log until training ends or diverges."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable, Mapping, Sequence

@@ -5,8 +5,6 @@ difference may be harmless, such as the order of a set, so it counts only once n
 also play a simulator that tolerates no second instance beside a worker's own.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

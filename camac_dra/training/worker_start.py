@@ -3,8 +3,6 @@
 A replacement for a lost worker may succeed. One whose constructor has raised would only raise again.
 """
 
-from __future__ import annotations
-
 import re
 import traceback
 

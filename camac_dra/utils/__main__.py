@@ -8,8 +8,6 @@
     python -m camac_dra.utils default-config [--output FILE]
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """The applications' entry points, which the core loads by name because it may not import them."""
 
-from __future__ import annotations
-
 from pkgutil import resolve_name
 from typing import Any
 

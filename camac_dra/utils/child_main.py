@@ -1,7 +1,5 @@
 """The script that a `ChildProcess` runs. It imports only the standard library, in order to start quickly."""
 
-from __future__ import annotations
-
 import importlib.util
 import os
 import pickle

@@ -1,7 +1,5 @@
 """A child process that exchanges pickled messages with its parent, and never outlives it."""
 
-from __future__ import annotations
-
 import inspect
 import os
 import pickle

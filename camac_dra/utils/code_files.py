@@ -1,7 +1,5 @@
 """The source files of the code that a configuration names, and their digests."""
 
-from __future__ import annotations
-
 import ast
 import glob
 import hashlib

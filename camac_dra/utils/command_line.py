@@ -4,8 +4,6 @@ Provides subcommands, setting overrides by dotted name (``--environment.num_agen
 as one message and an exit code instead of a traceback.
 """
 
-from __future__ import annotations
-
 import argparse
 import codecs
 import errno

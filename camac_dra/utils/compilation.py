@@ -1,7 +1,5 @@
 """Compilation of inner loops with Numba, which is imported only at the first call: it takes a second."""
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 from collections.abc import Callable, Iterator
@@ -10,14 +8,12 @@ from enum import EnumType
 from functools import cached_property, update_wrapper
 from pathlib import Path
 from types import CodeType
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import numpy as np
 
-Function = TypeVar("Function", bound=Callable[..., Any])
 
-
-def compiled(function: Function) -> Function:
+def compiled[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a function at its first call, and cache the machine code on disk if possible.
 
     The compiled function releases the GIL, divides by zero as NumPy does, and checks no index. Ctrl-C takes
@@ -26,7 +22,7 @@ def compiled(function: Function) -> Function:
     return cast(Function, CompiledFunction(function))
 
 
-def inlined(function: Function) -> Function:
+def inlined[Function: Callable[..., Any]](function: Function) -> Function:
     """Compile a helper for inlining into other compiled functions.
 
     The helper must not allocate arrays, because reference counting is disabled to keep tight loops fast.
@@ -34,7 +30,7 @@ def inlined(function: Function) -> Function:
     return cast(Function, CompiledFunction(function, forceinline=True, _nrt=False))
 
 
-def subroutine(function: Function) -> Function:
+def subroutine[Function: Callable[..., Any]](function: Function) -> Function:
     """Like `inlined`, but as a real call. That shortens the compilation of a large helper's callers."""
     return cast(Function, CompiledFunction(function, _nrt=False))
 

@@ -1,7 +1,5 @@
 """The cache of machine code on disk."""
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 import sys

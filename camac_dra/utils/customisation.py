@@ -1,15 +1,11 @@
 """Detection of users' overrides and assignments, so that none is ignored in silence."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
-
-Value = TypeVar("Value")
 
 
 def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:
@@ -63,7 +59,7 @@ class Default(str):
     """The default of an argument, which can be told from the same text in a call."""
 
 
-class Fixed(Generic[Value]):
+class Fixed[Value]:
     """An attribute that only the constructor sets. Assigning another value raises `ConfigurationError`."""
 
     def __init__(self, remedy: str) -> None:
@@ -98,5 +94,5 @@ def is_same(first: object, second: object) -> bool:
     """Return whether two values are equal. Distinct arrays count as different."""
     try:
         return first is second or bool(first == second)
-    except (ValueError, RuntimeError):  # the truth of an array or a tensor
+    except ValueError, RuntimeError:  # the truth of an array or a tensor
         return False

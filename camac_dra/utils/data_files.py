@@ -1,7 +1,5 @@
 """The files that a configuration names, and their digests."""
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import os

@@ -5,20 +5,17 @@ it breaks, its actual value and the remedy. Each exception's constructor takes o
 exception can be pickled and sent between Ray processes.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 from collections.abc import Iterable
 from numbers import Integral
-from typing import Any, ClassVar, TypeVar
+from typing import Any, ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 _MAX_LISTED_CHOICES = 30
 _MAX_WARNING_NAMES = 5
-_T = TypeVar("_T")
 
 
 class CamacError(Exception):
@@ -279,7 +276,7 @@ def check_array(
     """
     try:
         array = np.asarray(value, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise error(f"{name} must be an array of numbers, got {value!r}") from None
     if shape is not None and array.shape != shape:
         raise error(f"{name} must have the shape {shape}, got {array.shape}")
@@ -297,7 +294,7 @@ def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error
         raise error(f"{name} must be {rule}, got {values[position]} at {list(position)}")
 
 
-def check_instance(name: str, value: Any, kind: type[_T], error: type[Exception]) -> _T:
+def check_instance[T](name: str, value: Any, kind: type[T], error: type[Exception]) -> T:
     """Check that ``value`` is an instance of ``kind``, and return it."""
     if isinstance(value, kind):
         return value

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from camac_dra.utils.errors import ConfigurationError, OutputError, TraceError, did_you_mean
 
@@ -34,7 +34,6 @@ PARTIAL = ".partial"
 REPLACED = ".replaced"
 OPEN_SECONDS = 5.0  # how long to wait on Windows for another program to close a file
 StrPath = str | os.PathLike[str]
-Result = TypeVar("Result")
 
 _DISK_FULL = ", the disk is full. Free up space or write elsewhere"
 _PERMISSION_DENIED = ", permission was denied. Choose another location"
@@ -210,7 +209,7 @@ _encode = json.JSONEncoder(allow_nan=False).encode  # `json.dumps` would build a
 def _inline_json(value: Any) -> str:
     try:
         return _encode(value)
-    except (TypeError, ValueError):  # it contains an array or a non-finite number
+    except TypeError, ValueError:  # it contains an array or a non-finite number
         return _encode(_to_json_compatible(value))
 
 
@@ -383,7 +382,7 @@ def remove_empty(folders: Iterable[Path]) -> None:
             folder.rmdir()
 
 
-def retry_while_open(operation: Callable[[Path], Result], path: Path) -> Result:
+def retry_while_open[Result](operation: Callable[[Path], Result], path: Path) -> Result:
     """Return ``operation(path)``, retrying on Windows while the file is in use.
 
     Windows refuses to rename or delete a file that another program, such as a virus scanner, has open. The

@@ -4,8 +4,6 @@ A name in a stored run is never imported while the run's settings are validated 
 user does not trust it, it then stays an `UntrustedName` wherever the configuration goes.
 """
 
-from __future__ import annotations
-
 import importlib
 import sys
 from collections.abc import Iterable, Iterator
@@ -103,7 +101,7 @@ def is_at_path(value: object, path: str) -> bool:
     """Return whether ``path``, which names the module that defined ``value``, leads back to it."""
     try:
         return _resolve(path) is value
-    except (ImportError, AttributeError):
+    except ImportError, AttributeError:
         return False
 
 

@@ -3,8 +3,6 @@
 Devices and pipes are rejected, because they can supply an endless stream of data.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

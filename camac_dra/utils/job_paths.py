@@ -5,8 +5,6 @@ the home folder, where later jobs find them. So do those of a command that ``ray
 copy of the user's folder. In any other process, paths are left as they are.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

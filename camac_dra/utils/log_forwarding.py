@@ -1,7 +1,5 @@
 """Log records that one process collects, and sends with its results for another process to emit."""
 
-from __future__ import annotations
-
 import logging
 import queue
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """A logger that writes timestamped messages to standard error and, optionally, to a file."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 
@@ -17,7 +15,7 @@ class Logger:
         self._logger = logging.getLogger(name)
         try:
             self._logger.setLevel(level.upper() if isinstance(level, str) else level)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ConfigurationError(f"level: must be DEBUG, INFO, WARNING or ERROR, got {level!r}") from None
         if not any(type(handler) is logging.StreamHandler for handler in self._logger.handlers):
             self._add_handler(logging.StreamHandler())

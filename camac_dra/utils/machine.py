@@ -1,7 +1,5 @@
 """This machine's resources, and the provenance record of a run."""
 
-from __future__ import annotations
-
 import ctypes
 import importlib.metadata
 import math
@@ -53,7 +51,7 @@ def physical_memory_bytes() -> int | None:
         return status[1] if ctypes.windll.kernel32.GlobalMemoryStatusEx(status) else None
     try:
         return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-    except (ValueError, OSError, AttributeError):
+    except ValueError, OSError, AttributeError:
         return None
 
 
@@ -185,7 +183,7 @@ def commit_of(file: Path) -> str | None:
             capture_output=True,
             text=True,
         )
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return result.stdout.strip()
 

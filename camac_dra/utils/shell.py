@@ -1,7 +1,5 @@
 """Quoting for printed commands, so that they can be pasted into this system's shell."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import sys

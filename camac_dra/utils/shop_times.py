@@ -1,7 +1,5 @@
 """The rounding of a schedule's times for display."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -5,8 +5,6 @@ hangup sends SIGHUP twice: once from the shell and once from the kernel. SIGHUP 
 signal has already arrived. Under ``nohup``, SIGHUP is always ignored.
 """
 
-from __future__ import annotations
-
 import _thread
 import signal
 import sys
@@ -14,9 +12,6 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from types import FrameType
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 HANGUP: tuple[int, ...] = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows has none
 
@@ -85,7 +80,7 @@ class Interrupter:
         self._calling = False
         self._interrupted = False
 
-    def call(self, function: Callable[[], Result]) -> Result | None:
+    def call[Result](self, function: Callable[[], Result]) -> Result | None:
         """Return ``function()``, or None if `interrupt_after` has aborted it."""
         self._interrupted = False
         try:

@@ -1,7 +1,5 @@
 """Wrappers for standard output and error that keep a failed write from stopping the program."""
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
@@ -43,7 +41,7 @@ class TolerantStream:
         """Return whether the stream is an open terminal."""
         try:
             return bool(self._stream.isatty())
-        except (AttributeError, ValueError):
+        except AttributeError, ValueError:
             return False
 
     def write(self, data: Any) -> int:

@@ -1,16 +1,11 @@
 """Running a blocking call in a thread, so that the caller can stop waiting for it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import TypeVar
-
-Result = TypeVar("Result")
 
 
-def in_thread(work: Callable[[], Result]) -> Future[Result]:
+def in_thread[Result](work: Callable[[], Result]) -> Future[Result]:
     """Start ``work`` in a daemon thread and return its future."""
     future: Future[Result] = Future()
 

@@ -3,8 +3,6 @@
 Long-running code polls `seconds_left` and returns a partial result, or calls `check_time_left` to abort.
 """
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds the keys in a URL, and keeps them out of messages and files."""
 
-from __future__ import annotations
-
 import re
 
 _PASSWORD = re.compile(r"^[^/]*//[^/?]*:([^?]*)@")

@@ -1,7 +1,5 @@
 """Arithmetic on vectors for compiled functions. NumPy's own takes seconds to compile."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.utils.compilation import compiled, inlined

@@ -8,8 +8,6 @@ PyJobShop's set-ups may run before the order arrives, and a machine's first is f
 than ours. The time for building the model is not counted.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

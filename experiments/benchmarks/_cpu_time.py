@@ -1,7 +1,5 @@
 """The CPU time of a benchmark and of the processes that it started."""
 
-from __future__ import annotations
-
 import time
 
 import psutil

@@ -1,7 +1,5 @@
 """Shared code of the scenario benchmarks: train at the small size, and compare with baselines at each."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

@@ -1,7 +1,5 @@
 """Sixteen weeks of four public job logs, on one clock that starts at a Monday's local midnight."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 Run ``messaging.py``, not this file. Redis is accessed directly over its socket, without a client library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import socket

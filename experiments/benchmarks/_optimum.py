@@ -1,7 +1,5 @@
 """The clairvoyant optimum: an upper bound on the value of work that can be done on time."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.apps.planning.queues import Work

@@ -1,7 +1,5 @@
 """Tables of orders for the order book's benchmark."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

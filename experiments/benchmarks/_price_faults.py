@@ -1,7 +1,5 @@
 """Learning agents that meet faulty prices or killed processes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The problems of the price benchmark: a price series, a demand, and what is published about the prices."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The tables and the targets of the price benchmark. Shares are per cent of the optimum's saving."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import pandas as pd

@@ -1,7 +1,5 @@
 """The frame of the shops' benchmarks, which keep each finished measurement and so can resume."""
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -108,7 +106,9 @@ def main(kind: type[Resumable], parts: Sequence[str], parser: argparse.ArgumentP
     json_file = options.pop("json")
     options["seeds"] = options["seeds"] or ([0] if options["quick"] else [0, 1, 2])
     with tempfile.TemporaryDirectory() as scratch:
-        benchmark = kind(**options | ({"output": Path(scratch)} if options["quick"] else {}))
+        if options["quick"]:
+            options["output"] = Path(scratch)
+        benchmark = kind(**options)
         for part, lines in results.items():
             for line in getattr(benchmark, part)():
                 print(f"{part}: {line}", flush=True)

@@ -15,8 +15,6 @@ The orders are a table of plain numbers with the columns ``order``, ``machine`` 
 A row without an ``order`` describes its machine, whose current family is the row's ``family``.
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import math

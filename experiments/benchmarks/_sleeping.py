@@ -1,7 +1,5 @@
 """A simulator whose steps sleep, so that many instances run at full speed on few cores."""
 
-from __future__ import annotations
-
 import os
 import time
 from pathlib import Path

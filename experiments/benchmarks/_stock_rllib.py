@@ -1,7 +1,5 @@
 """RLlib's own PPO with the settings of one of our configurations, and none of our code in its loop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import Any

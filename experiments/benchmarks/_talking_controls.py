@@ -1,7 +1,5 @@
 """The networks of the talking shop's controls, which are trained like the agents themselves."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import torch

@@ -1,7 +1,5 @@
 """The manual's figure of the talking shop: the gap against the share of lost messages."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

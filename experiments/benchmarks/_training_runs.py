@@ -1,7 +1,5 @@
 """Training and argument-parsing helpers for the benchmarks."""
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Callable
 from typing import Any

@@ -5,8 +5,6 @@ minutes. The nodes are network namespaces that share this machine's cores, with 
 ``cluster/env.sh``. Times are in wall-clock seconds; speeds are ratios within this run.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import statistics

@@ -7,8 +7,6 @@ Converged agents for 10 teams are adapted to 20 teams, beside a fresh start. Aft
 the held-out episodes. The goals are 70 % of the optimum, and the share at which the fresh start ends.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
@@ -107,7 +105,9 @@ def print_adapting(
         "the fresh start's end": [curve[max(curve)] for curve in fresh],
     }
     for name, by_seed in goals.items():
-        anew, continued = (list(map(episodes_until, curves, by_seed)) for curves in (fresh, adapted))
+        anew, continued = (
+            list(map(episodes_until, curves, by_seed, strict=True)) for curves in (fresh, adapted)
+        )
         missed = sum(continued) > TARGET_RATIO * sum(anew) and not quick
         print(f"episodes until {name}: fresh {anew}, adapted {continued}" + "; missed the target" * missed)
 

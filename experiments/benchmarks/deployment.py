@@ -11,8 +11,6 @@ Agents request their whole demand and agree on a feasible allocation, so no trai
   process and kills 20 times as often, and does not check the reward.
 """
 
-from __future__ import annotations
-
 import argparse
 import itertools
 import json

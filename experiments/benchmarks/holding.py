@@ -13,8 +13,6 @@ Earth's jobs are rebuilt from four repeating weeks of counts, and only those of 
 counts do not say which job ends: "Earth" assumes the oldest, and "long jobs" the newest.
 """
 
-from __future__ import annotations
-
 import argparse
 from collections.abc import Iterator
 from dataclasses import replace

@@ -4,8 +4,6 @@ Run it with ``python experiments/benchmarks/holding_live.py [--quick] [--json FI
 actors. The scheduler is a list in memory, so the time that a real one takes to answer is not included.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import time

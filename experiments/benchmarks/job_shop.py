@@ -6,8 +6,6 @@ command resumes; delete it after a change. Every makespan comes from a schedule 
 has passed.
 """
 
-from __future__ import annotations
-
 import json
 import shutil
 import time

@@ -9,8 +9,6 @@ A profile of further updates shows where the time goes. There, the products take
 their operands and results are not already in the processor's cache.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

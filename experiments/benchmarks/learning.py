@@ -12,8 +12,6 @@ below the table gives the lead of the seeds' mean, on the same episodes, over th
 decision mode (alone, together or centrally).
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

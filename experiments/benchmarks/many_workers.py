@@ -11,8 +11,6 @@ figures come from the simulator's own log of steps:
 Networks, learning and Ray run on the machine's real cores, and there are no network delays.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os
@@ -194,7 +192,7 @@ def judge(results: dict[str, list[Run]]) -> dict[str, bool]:
     if {"uneven_ppo", "uneven_appo_longer"} <= results.keys():
         pair = "uneven_ppo", "uneven_appo_longer"
         ppo_seconds, appo_seconds = (mean(name, "training_seconds") for name in pair)
-        ppo, appo = (np.mean([run.returns["trained"] for run in results[name]]) for name in pair)
+        ppo, appo = (float(np.mean([run.returns["trained"] for run in results[name]])) for name in pair)
         targets["uneven_appo_longer: PPO's return in less time"] = appo >= ppo and appo_seconds < ppo_seconds
     return targets
 

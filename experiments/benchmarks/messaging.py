@@ -14,8 +14,6 @@ is synced to disk. Meanwhile, 8 more threads of that process receive and acknowl
 Redis syncs once per second and has no readers.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

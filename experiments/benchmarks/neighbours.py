@@ -8,8 +8,6 @@ alike, with ``actor_critic``. The CPU time is that of the whole command, with it
 validation and a short comparison. The same command continues a stopped benchmark.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -3,8 +3,6 @@
 Run it with ``python experiments/benchmarks/online_learning.py [--quick] [--json FILE]``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

@@ -6,8 +6,6 @@ so the same command resumes; delete it after a change. Every result comes from a
 `_schedule_checker` has passed. docs/order_book_results.md describes the files in ``--books``.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ Run it with ``python experiments/benchmarks/patience.py [--only CASE ...] [--des
 Each design gets a new process, which trains for one iteration, solves the optimum, and begins every baseline.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

@@ -14,8 +14,6 @@ table, and tests that capacity on the last third.
 five-minute data for 100 teams, and on a tenth of that data. ``--patience`` is passed on to ``plan``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import sys

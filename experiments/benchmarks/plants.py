@@ -17,8 +17,6 @@ plane is short of CPU, and other work shared its two cores during the manual's d
 ``--evict``, the audit log showed no eviction request, although the account has that permission.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import json

@@ -5,8 +5,6 @@ The time is the CPU time of whole PPO iterations with 100 agents, which alternat
 is the team's mean reward after a complete run with 10 agents.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

@@ -8,8 +8,6 @@ DIR holds the series of docs/price_results.md as NAME.csv.gz, with an hourly ``t
 for PJM, ``forecast``. demand_snowflake_2023.csv.gz has ``time``, ``team`` and ``vms``.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

@@ -9,8 +9,6 @@ and evaluates them on the same held-out episodes. Scores are interquartile means
 clairvoyant optimum, with stratified bootstrap 95 % intervals (Agarwal et al. 2021).
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

@@ -4,8 +4,6 @@ Run it with ``python experiments/benchmarks/running_shop.py [--quick] [--only PA
 shipped agents bid in two Ray actors, and the shop runs in lock-step behind HTTP on loopback.
 """
 
-from __future__ import annotations
-
 import argparse
 import importlib
 import json

@@ -9,8 +9,6 @@ The ceiling is the speedup of two independent trainings of half size that run at
 after the work that cannot be divided, and after the cores' competition for caches and memory.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

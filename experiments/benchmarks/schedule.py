@@ -5,8 +5,6 @@ Run it with ``python experiments/benchmarks/schedule.py [--books DIR] [--cp_sat 
 so the same command resumes; delete it after a change. `_schedule_checker` passes every plan that is scored.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

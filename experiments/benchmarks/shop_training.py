@@ -8,8 +8,6 @@ start and the first iteration. The serial share is the time without workers that
 validation.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import tempfile

@@ -28,8 +28,6 @@ steps, 4 epochs of 4 minibatches, a rate of 0.00025, gamma 0.99, lambda 0.95) we
 settings with 64 environments learned no faster in wall-clock time than those above.
 """
 
-from __future__ import annotations
-
 import argparse
 import subprocess
 import sys

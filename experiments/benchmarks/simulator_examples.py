@@ -26,8 +26,6 @@ environment, steps and settings, but does not normalise observations or returns.
 its sampled and most likely actions.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import importlib.util

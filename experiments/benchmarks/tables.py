@@ -4,8 +4,6 @@ Run it with ``python experiments/benchmarks/tables.py``. It reads one table of h
 of requests at irregular times.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import multiprocessing

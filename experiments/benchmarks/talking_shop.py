@@ -6,8 +6,6 @@ output folder, so the same command resumes; delete it after a change. Every make
 file that `_schedule_checker` has passed.
 """
 
-from __future__ import annotations
-
 import json
 import sys
 from collections.abc import Iterator, Sequence

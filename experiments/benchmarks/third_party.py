@@ -13,8 +13,6 @@ with 2 Xeon cores at 2 GHz, and for tic-tac-toe with 2 faster ones. Pong's peak 
 simulator_examples.py measures cologne and cells.
 """
 
-from __future__ import annotations
-
 import argparse
 import hashlib
 import json

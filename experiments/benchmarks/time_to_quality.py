@@ -6,8 +6,6 @@ evaluated on the held-out episodes. RLlib runs with the settings of ``--config f
 ten times our time. Its default settings run for one seed only, since their first iteration takes minutes.
 """
 
-from __future__ import annotations
-
 import os
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")

@@ -6,8 +6,6 @@ the command without arguments. Every run starts with an empty cache of baselines
 each with its own settings.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

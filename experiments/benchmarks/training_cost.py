@@ -6,8 +6,6 @@ checkpoints at their default intervals. The two processes alternate after every 
 slowdowns of the machine affect both.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

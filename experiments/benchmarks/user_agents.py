@@ -9,8 +9,6 @@ policies have random weights, and the deployments of one comparison take turns.
 - topology: 1,000 agents with ``model.type: communication``, on the complete topology and on a grid.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -11,8 +11,6 @@ With ``--holding``, it instead measures the time and peak memory of the whole co
 generated hourly prices. If no log is passed, it generates 30,000 jobs (seven months) and 300,000 (six years).
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 import json

@@ -9,8 +9,6 @@ It writes ``sessions_YEAR.csv.gz`` and ``emissions_YEAR.csv.gz`` for May to Augu
 output is reproducible byte for byte. ``ATTRIBUTION.md`` in the same folder lists the changes to the data.
 """
 
-from __future__ import annotations
-
 import argparse
 import gzip
 from pathlib import Path

@@ -8,8 +8,6 @@ It writes ``demand.csv``, with the GPU-hours of work that arrived in each hour, 
 ``ATTRIBUTION.md`` in the same folder explains how the demand is derived from the source.
 """
 
-from __future__ import annotations
-
 import argparse
 import shutil
 from pathlib import Path

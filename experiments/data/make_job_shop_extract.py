@@ -11,8 +11,6 @@ For the instances of Fisher and Thompson (ft) and of Lawrence (la), it writes:
   reaches with the scenario's dispatching rules. Ties go to the order with the lowest index.
 """
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

@@ -4,8 +4,6 @@ A series imitates a power system: load less solar and wind power, passed through
 data enter the weights. This takes about two minutes on one core.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 from numpy.lib.stride_tricks import sliding_window_view

@@ -4,8 +4,6 @@ Run ``python experiments/data/ship_agents.py RUN NAME``, and commit ``camac_dra/
 holds the weights that the agents act with, and their settings without the run's location.
 """
 
-from __future__ import annotations
-
 import argparse
 import re
 from dataclasses import replace

@@ -3,8 +3,6 @@
 The shops are those of ``--config order_book``, in the sizes of both training and test. It takes ten minutes.
 """
 
-from __future__ import annotations
-
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import Expert, TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook

@@ -1,7 +1,5 @@
 """Rules by which a phone in mobile-env chooses its cells, from its own observation."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Five moving phones choose among three cells, in mobile-env (Schneider et al. 2022). See cells.yaml."""
 
-from __future__ import annotations
-
 from collections import Counter
 from typing import Any
 

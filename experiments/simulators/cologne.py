@@ -4,8 +4,6 @@ The roads and the 2,046 trips are those of the RESCO benchmark (Ault and Sharon 
 sumo-rl. The seed draws the drivers' speeds and their dawdling. libsumo allows one instance per process.
 """
 
-from __future__ import annotations
-
 import bisect
 import tempfile
 from importlib.metadata import distribution

@@ -1,7 +1,5 @@
 """Any number of agents with four other neighbours in every step, at a cost that grows with their number."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ A link sees its own queue, whether its source is bursting, and its rate on each 
 and 1 or 2 a channel. Neighbours that send on the same channel both lose the slot.
 """
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A traffic signal's observations, and baselines that choose its next green phase from them alone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

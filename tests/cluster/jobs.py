@@ -1,7 +1,5 @@
 """Run project commands on real nodes and monitor them through their output files."""
 
-from __future__ import annotations
-
 import csv
 import json
 import secrets

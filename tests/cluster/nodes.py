@@ -3,8 +3,6 @@
 The project is in ``~/camac-dra`` on node 1 only, and the nodes share no folder.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import secrets
@@ -18,11 +16,8 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
 
 from tests.tools import forked_worker
-
-Result = TypeVar("Result")
 
 ROOT = Path(__file__).resolve().parents[2]
 SCRIPT = ROOT / "tests" / "tools" / "nodes.sh"
@@ -52,7 +47,7 @@ def why_unavailable() -> str | None:
     return f"needs {', '.join(missing)}: install iproute2, util-linux and procps" if missing else None
 
 
-def eventually(condition: Callable[[], Result], seconds: float = 120.0) -> Result:
+def eventually[Result](condition: Callable[[], Result], seconds: float = 120.0) -> Result:
     """Poll ``condition()`` and return its first truthy result, or raise `TimeoutError`."""
     deadline = time.monotonic() + seconds
     while not (result := condition()):

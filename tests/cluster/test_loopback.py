@@ -1,7 +1,5 @@
 """Training on a two-node Ray cluster on loopback addresses, which does not require root."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """A recipient in a separate process that can be killed. It saves its state and offsets in one file."""
 
-from __future__ import annotations
-
 import json
 import os
 import threading

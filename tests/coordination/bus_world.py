@@ -5,8 +5,6 @@ data in flight when either end dies. Recipients keep a snapshot (their handled m
 senders keep a journal. Both survive a crash.
 """
 
-from __future__ import annotations
-
 import pickle
 from collections import defaultdict
 from typing import Any

@@ -6,16 +6,14 @@ message is either delivered exactly once, in the order in which its sender sent 
 becomes a dead letter, but never both.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import Any
 
 from camac_dra.utils.errors import BusArgumentError
 
-Route: TypeAlias = tuple[str, str]  # (sender, recipient)
+type Route = tuple[str, str]  # (sender, recipient)
 SENT = "sent"
 REFUSED = "refused"
 MAYBE = "maybe"

@@ -1,7 +1,5 @@
 """A measured plant on a virtual clock, and a matching problem with a dated trace."""
 
-from __future__ import annotations
-
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any

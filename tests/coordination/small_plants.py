@@ -1,7 +1,5 @@
 """Shared helpers for the tests of real plants: a small problem, and web servers on loopback."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading

@@ -1,7 +1,5 @@
 """In-process agents: acting, messaging and input validation."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

@@ -1,7 +1,5 @@
 """Agreement objectives and communication partners."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

@@ -1,7 +1,5 @@
 """Invalid bus arguments raise the package's own errors and have no side effects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The bus on real Ray processes: killed actors and recipients, sharing between processes, and shutdown."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

@@ -1,7 +1,5 @@
 """The journal keeps synced messages until they are settled, and reading it cannot execute code."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pickle

@@ -1,7 +1,5 @@
 """The bus's state machines keep the delivery guarantee under arbitrary crashes, reordering and loss."""
 
-from __future__ import annotations
-
 import pickle
 
 import pytest

@@ -1,7 +1,5 @@
 """The contents of messages: views of tensors, and classes that a recipient cannot import."""
 
-from __future__ import annotations
-
 import dataclasses
 import enum
 import gc

@@ -1,7 +1,5 @@
 """A shard's state machine, step by step and with explicit times: hosts, resends and restarts."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

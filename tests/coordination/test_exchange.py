@@ -1,7 +1,5 @@
 """The demand exchange in virtual time: its cost, and the delay that silent parties cause."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 

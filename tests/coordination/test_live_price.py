@@ -1,7 +1,5 @@
 """Live prices: bad readings are counted and never stop the plant."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A real plant's model: the ages of work, the clock, and a run without episodes."""
 
-from __future__ import annotations
-
 import math
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The contract of the bus, on both backends."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

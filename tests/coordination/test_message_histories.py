@@ -1,7 +1,5 @@
 """The history checker finds injected faults, and accepts valid histories."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -1,7 +1,5 @@
 """The simulated plant compared with the environment, and adapters for measured plants."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

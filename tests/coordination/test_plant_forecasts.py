@@ -1,7 +1,5 @@
 """The inputs that a real plant gives to forecasts: future prices, and a history that survives restarts."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

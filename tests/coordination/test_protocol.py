@@ -1,7 +1,5 @@
 """Coordination of in-process agents with each strategy."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """States that agents share over a bus."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

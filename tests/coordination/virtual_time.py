@@ -1,7 +1,5 @@
 """Simulated communication: threads run one at a time, on a clock that advances when all of them sleep."""
 
-from __future__ import annotations
-
 import bisect
 import heapq
 import itertools

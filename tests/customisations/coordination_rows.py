@@ -1,7 +1,5 @@
 """Customisations of the classes in `camac_dra.coordination`."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import time

@@ -1,7 +1,5 @@
 """Customisations of the classes in `camac_dra.environment`."""
 
-from __future__ import annotations
-
 import dataclasses
 import io
 from contextlib import redirect_stdout

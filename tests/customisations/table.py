@@ -4,8 +4,6 @@ A member is named ``method`` (an override), ``attribute`` (an assignment) or ``m
 rows has a list ``SUBJECTS``, with one `Subject` per class.
 """
 
-from __future__ import annotations
-
 import ast
 import inspect
 import textwrap

@@ -1,7 +1,5 @@
 """Every override, assignment and argument of the specification's classes counts, warns or is refused."""
 
-from __future__ import annotations
-
 import dataclasses
 import logging
 import re

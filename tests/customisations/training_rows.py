@@ -1,7 +1,5 @@
 """Customisations of the classes in `camac_dra.training`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

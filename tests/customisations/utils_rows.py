@@ -1,7 +1,5 @@
 """Customisations of the classes in `camac_dra.utils`."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 from typing import Any

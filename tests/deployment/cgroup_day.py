@@ -1,7 +1,5 @@
 """An accelerated day on real control groups (v2): four teams use CPU, memory and files intermittently."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import os

@@ -1,7 +1,5 @@
 """Fixtures for the Kubernetes plant."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from pathlib import Path

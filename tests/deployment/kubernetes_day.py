@@ -4,8 +4,6 @@ A watch records every change to a pod or a quota, and `Auditor` replays the chan
 The auditor shares no code with the plant.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

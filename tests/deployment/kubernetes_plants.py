@@ -1,7 +1,5 @@
 """Helpers for tests that step a `KubernetesPlant` directly."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

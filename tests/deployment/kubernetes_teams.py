@@ -1,7 +1,5 @@
 """Teams on a real control plane: their namespaces, their workloads, and the account that the plant uses."""
 
-from __future__ import annotations
-
 import json
 import uuid
 from collections.abc import Iterable

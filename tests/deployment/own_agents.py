@@ -1,7 +1,5 @@
 """Users' agents for the tests of ``deploy --agent``, and a deployment of them without Ray."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

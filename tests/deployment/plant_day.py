@@ -3,8 +3,6 @@
 The day is paced by decisions, not by seconds, so that its results also hold on a busy machine.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import json

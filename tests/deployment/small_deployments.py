@@ -1,7 +1,5 @@
 """Policies and plants for tests of deployments."""
 
-from __future__ import annotations
-
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Tests of the agent process, without Ray."""
 
-from __future__ import annotations
-
 import pickle
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """The delivery and the account of the messages of a user's agents, without Ray."""
 
-from __future__ import annotations
-
 import pickle
 import random
 import sys

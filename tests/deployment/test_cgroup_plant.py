@@ -1,7 +1,5 @@
 """Tests for `CgroupPlant`, on imitation cgroup files and, if available, on real control groups."""
 
-from __future__ import annotations
-
 import errno
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Tests of parsing and scheduling injected faults."""
 
-from __future__ import annotations
-
 import pytest
 
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec

@@ -1,7 +1,5 @@
 """Tests of opening a plant: price source, decision interval and startup checks."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Deployed agents request what evaluated ones do, whatever their network and its class."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of merging valid, late and invalid answers into one decision."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

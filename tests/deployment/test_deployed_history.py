@@ -1,7 +1,5 @@
 """`deploy` keeps a real plant's history in its log folder."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of deployments on Ray: parity with evaluation, fault tolerance and cleanup."""
 
-from __future__ import annotations
-
 import math
 import time
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A policy that fails: the fallback, the log, one traceback, and the exit code."""
 
-from __future__ import annotations
-
 import csv
 import sys
 from pathlib import Path

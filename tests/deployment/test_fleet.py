@@ -1,7 +1,5 @@
 """Tests of agent processes that fail to start or hang, with a fake clock and without Ray."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from types import SimpleNamespace
 from typing import Any

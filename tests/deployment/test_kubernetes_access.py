@@ -1,7 +1,5 @@
 """Authentication against a real API server, and the errors reported when access fails."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import math

@@ -1,7 +1,5 @@
 """Pods, Jobs and nodes that the plant must count specially or warn about, on a real API server."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import groupby
 

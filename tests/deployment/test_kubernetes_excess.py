@@ -1,7 +1,5 @@
 """Pods that a real API server admits above a quota, with and without eviction."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import json

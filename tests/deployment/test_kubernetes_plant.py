@@ -1,7 +1,5 @@
 """Tests for `KubernetesPlant` on a real API server, with the permissions of the manifests in cluster/."""
 
-from __future__ import annotations
-
 import json
 import math
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The plant never loosens a real cluster's policies, and its manifests grant only the stated permissions."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Tests of ``deploy --learn``: background updates, saved state and end-to-end runs on Ray."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import threading

@@ -1,7 +1,5 @@
 """Tests of learned messages over the bus: parity with evaluation, delays, losses and costs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from types import SimpleNamespace
 from typing import Any

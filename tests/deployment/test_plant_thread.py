@@ -1,7 +1,5 @@
 """Tests of retries and timeouts for plants that fail or hang."""
 
-from __future__ import annotations
-
 import threading
 
 import pytest

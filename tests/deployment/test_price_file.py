@@ -1,7 +1,5 @@
 """Tests for the ``deploy --price`` file, on a virtual clock."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for the example plant, which limits worker processes to their granted CPU time."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """The record of past Kubernetes quotas, compared with a complete log of them."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Tests of deployment metrics against worked examples."""
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Deployments in third-party environments: parity with evaluation, fallbacks, real systems and options."""
 
-from __future__ import annotations
-
 import csv
 import json
 import threading

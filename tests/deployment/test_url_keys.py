@@ -1,7 +1,5 @@
 """Credentials leave this machine only over HTTPS, and a key in a URL reaches no output and no file."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys

@@ -1,7 +1,5 @@
 """A user's Agent in the agent processes: its decisions, its model, its environment and its errors."""
 
-from __future__ import annotations
-
 import asyncio
 import sys
 from functools import partial

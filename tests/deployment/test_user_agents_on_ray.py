@@ -1,7 +1,5 @@
 """A user's Agent in real Ray actors: the command, the function, and killed processes."""
 
-from __future__ import annotations
-
 import json
 import logging
 import sys

@@ -1,7 +1,5 @@
 """Tests for `WebPlant`, and for the HTTP client that it shares with the Kubernetes plant."""
 
-from __future__ import annotations
-
 import gzip
 import os
 import socket

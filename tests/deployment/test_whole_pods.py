@@ -1,7 +1,5 @@
 """Tests for converting grants to quotas in whole pods."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given

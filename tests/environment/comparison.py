@@ -1,7 +1,5 @@
 """Helpers that run episodes in the vectorised core and the slow reference, and compare every step."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement

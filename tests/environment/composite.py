@@ -1,7 +1,5 @@
 """Environments with composite action spaces. Each rejects an action that is outside its space or masked."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Simulators whose agents come and go, and have other neighbours in every step."""
 
-from __future__ import annotations
-
 import gymnasium
 import numpy as np
 from gymnasium import spaces

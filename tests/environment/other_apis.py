@@ -1,7 +1,5 @@
 """Small environments with the APIs of Gymnasium and of PettingZoo's turn-based games."""
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import gymnasium

@@ -1,7 +1,5 @@
 """Small problems shared by several tests, and Hypothesis strategies for their settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -4,8 +4,6 @@ It is written from the problem's description, and uses only the package's mechan
 Exogenous events and weights are inputs, since they do not depend on any decision.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field

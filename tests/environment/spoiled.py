@@ -1,7 +1,5 @@
 """Dynamics that return one value that is not finite."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

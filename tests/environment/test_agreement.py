@@ -1,7 +1,5 @@
 """Agreements that adjust requests before contention."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.agreement import AgreementContext, PerfectAgreement, in_fair_shares

@@ -1,7 +1,5 @@
 """Mechanisms on hand-computed instances, and the shapes, defaults and input checks of `allocate`."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Fair mechanisms compared with the optima that define them, and ranked ones with sequential service."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from hypothesis import given, settings

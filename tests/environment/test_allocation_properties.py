@@ -1,7 +1,5 @@
 """A table of mechanism properties; each entry is tested on random instances or has a counterexample."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from enum import StrEnum

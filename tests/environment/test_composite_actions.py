@@ -1,7 +1,5 @@
 """Dict, Tuple, Simplex and unbounded action spaces: conversion, masks, storage and the distribution."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Building capacity groups, limits and access rights from the configuration."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The fast path for proportional sharing, compared with the general mechanism."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The marginal credit against its definition: resolve the step again without the agent."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

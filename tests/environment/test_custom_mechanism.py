@@ -1,7 +1,5 @@
 """User-defined allocation mechanisms."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A custom scenario needs only one file and a configuration to be trained and evaluated."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

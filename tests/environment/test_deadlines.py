@@ -1,7 +1,5 @@
 """Demand with deadlines, compared with simulations that track work by age."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

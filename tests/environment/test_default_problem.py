@@ -1,7 +1,5 @@
 """The default problem must not change, and each heuristic reaches a known fraction of its optimum."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """The graph diameter, compared with networkx and with known values."""
 
-from __future__ import annotations
-
 import networkx as nx
 import numpy as np
 import pytest

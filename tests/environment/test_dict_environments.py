@@ -1,7 +1,5 @@
 """RLlib's MultiAgentEnv, and Gymnasium environments with Dicts keyed by agent, as vector environments."""
 
-from __future__ import annotations
-
 import pickle
 import subprocess
 import sys

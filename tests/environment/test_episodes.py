@@ -1,7 +1,5 @@
 """The episode lifecycle: seeding, resetting and autoreset."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np
@@ -35,7 +33,7 @@ def rollout(env: VectorEnvironment, steps: int, policy_seed: int = 0) -> list[np
 
 
 def same(first: list[np.ndarray], second: list[np.ndarray]) -> bool:
-    return len(first) == len(second) and all(map(np.array_equal, first, second))
+    return len(first) == len(second) and all(map(np.array_equal, first, second, strict=True))
 
 
 def test_same_seed_gives_the_same_episodes() -> None:

@@ -1,7 +1,5 @@
 """The environment catches NaN and infinity from user-defined dynamics."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Every policy output is converted to a valid action in the agent's own space."""
 
-from __future__ import annotations
-
 import pickle
 from types import SimpleNamespace
 from typing import Any

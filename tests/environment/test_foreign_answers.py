@@ -1,7 +1,5 @@
 """Invalid results of third-party environments raise errors, and questionable ones log warnings."""
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Heterogeneous agents share one observation shape but still act in their own spaces."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Regression test: fixed seeds give the recorded grants and rewards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Capacity groups, compared with explicit sums and minima."""
 
-from __future__ import annotations
-
 import pickle
 
 import numpy as np

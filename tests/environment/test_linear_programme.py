@@ -1,7 +1,5 @@
 """The solver's results do not depend on its warm start."""
 
-from __future__ import annotations
-
 import pickle
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The channel with moving neighbours, compared with a naive model that keeps a dict for each link."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Action masks are used under their usual names and in their usual places, or refused if they are unclear."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import gymnasium

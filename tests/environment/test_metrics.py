@@ -1,7 +1,5 @@
 """Episode metrics, compared with hand-computed values."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

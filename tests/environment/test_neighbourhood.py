@@ -1,7 +1,5 @@
 """Messages between neighbours, compared with naive loops."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Multi-objective rewards: their components, weighting, credit assignment and observed preferences."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The documented layout of observations, compared with naive loops."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A simulator of the old gym library is named as such, and runs inside the manual's wrapper."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

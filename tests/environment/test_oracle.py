@@ -1,7 +1,5 @@
 """The oracle: its bound holds, its grants earn the reported value, and it agrees with enumeration."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

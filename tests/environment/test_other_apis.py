@@ -1,7 +1,5 @@
 """Gymnasium environments, turn-based games, VMAS batches and pictures as vector environments."""
 
-from __future__ import annotations
-
 import re
 import sys
 from functools import partial

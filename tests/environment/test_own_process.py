@@ -1,7 +1,5 @@
 """With ``environment.own_process``, each instance runs in a child process."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -1,7 +1,5 @@
 """What traces reveal beyond the current step: published prices, and the data before an episode."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

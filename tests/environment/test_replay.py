@@ -1,7 +1,5 @@
 """Replay of small traces: timing, window selection and errors for malformed files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Validating actions and converting them to requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Custom reward functions, team credit and fairness rewards."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Per-resource rewards: they add up to the rewards, and each depends only on that resource's requests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Every adapter rejects invalid seeds with the same error, and without side effects."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

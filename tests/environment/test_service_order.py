@@ -1,7 +1,5 @@
 """The order in which charging sessions are served when capacity is short."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Per-session charging plans, used as observations and as actions. See also `test_session_heuristics`."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests of the sessions scenario: small tables, prices and forecasts, clock changes and malformed files."""
 
-from __future__ import annotations
-
 import gzip
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Slack observations on hand-computed traces."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A state saved in mid-episode resumes bit for bit, under any configuration."""
 
-from __future__ import annotations
-
 import io
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """The step: comparison with the slow reference, a hand-computed instance, and invariants."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

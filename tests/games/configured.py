@@ -1,7 +1,5 @@
 """Configurations for environments defined in code, such as matrix games and toy problems."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from camac_dra.utils.schema import Config

@@ -11,8 +11,6 @@ The games implement `camac_dra.environment.vector_api.VectorMultiAgentEnvironmen
 N agents, S states, A actions.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

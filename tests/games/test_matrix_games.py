@@ -1,7 +1,5 @@
 """Matrix games yield the expected payoffs and follow the vector environment interface."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Property tests for Pareto fronts and hypervolume, with cell counting as the reference."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 

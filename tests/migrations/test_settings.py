@@ -1,7 +1,5 @@
 """Retired settings accept their old defaults, and reject other values with advice on the replacement."""
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

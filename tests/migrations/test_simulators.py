@@ -6,13 +6,14 @@ import pytest
 
 from camac_dra.environment.foreign.factory import ForeignFactory
 from camac_dra.migrations.simulators import RENUMBERED
-from camac_dra.utils import ConfigurationError, load_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
 
 RELEASED = Path(__file__).parents[1] / "released" / "configurations-05a069e" / "simple_spread.yaml"
 
 
 def test_a_released_configuration_creates_its_simulator():
-    factory = ForeignFactory.of(load_config(RELEASED).environment)
+    factory = ForeignFactory.of(build_config(RELEASED).environment)
     assert factory.path == "mpe2.simple_spread_v3.parallel_env"
     assert factory.make().possible_agents == ["agent_0", "agent_1", "agent_2"]
 

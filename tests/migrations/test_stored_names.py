@@ -1,7 +1,5 @@
 """The module paths that stored files name lead to today's classes."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 

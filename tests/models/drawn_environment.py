@@ -1,7 +1,5 @@
 """A ``MultiAgentEnv`` with drawn spaces, whose agents join, wait and leave at random; with a log."""
 
-from __future__ import annotations
-
 from copy import deepcopy
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """Action selection from any model, with masks and hidden state, for one agent and for many."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A loaded policy takes and returns values of each agent's own spaces."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from typing import ClassVar

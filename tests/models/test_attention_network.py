@@ -1,7 +1,5 @@
 """Attention network: agreement with torch, masking, and invariance to entity order."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Saving and loading models: exact round trips, clear errors, and no code execution from files."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import subprocess

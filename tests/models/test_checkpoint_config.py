@@ -1,7 +1,5 @@
 """The command line wins over a checkpoint's options for the test."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any

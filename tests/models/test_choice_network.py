@@ -1,7 +1,5 @@
 """The network that scores each action from its own feature row."""
 
-from __future__ import annotations
-
 import torch
 
 from camac_dra.models.networks.choice import ChoiceNetwork

@@ -1,7 +1,5 @@
 """Detection of settings that can cause code to run."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

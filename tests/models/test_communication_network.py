@@ -1,7 +1,5 @@
 """Learned messages: end-to-end gradients and masking of lost messages."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

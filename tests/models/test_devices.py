@@ -1,7 +1,5 @@
 """Tensors outside parameters and buffers move, and are copied, with their network."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import torch

@@ -1,7 +1,5 @@
 """Action distributions match their definitions, and sample frequencies match their probabilities."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

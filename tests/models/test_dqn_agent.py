@@ -1,7 +1,5 @@
 """Deep Q-learning: explicitly computed targets, and convergence on a small problem."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

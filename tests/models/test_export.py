@@ -1,7 +1,5 @@
 """Exported files act as their policies do, in a process that has neither torch nor this package."""
 
-from __future__ import annotations
-
 import json
 import os
 import pickle

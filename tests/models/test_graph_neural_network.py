@@ -1,7 +1,5 @@
 """Graph networks match a per-node reference, are equivariant, and support any number of agents."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Heuristic baselines: their requests, and the optimality of the planners."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 from typing import Any

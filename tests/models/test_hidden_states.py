@@ -1,7 +1,5 @@
 """The hidden state of an absent agent: in training, in the allocation problem, and in earlier releases."""
 
-from __future__ import annotations
-
 import json
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Layers compared with torch's, and networks built from a configuration."""
 
-from __future__ import annotations
-
 from typing import Any, ClassVar
 
 import pytest

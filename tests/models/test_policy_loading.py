@@ -1,7 +1,5 @@
 """Policies loaded from model files and checkpoints act like the saved ones, and do not need Ray."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """`PolicyNetwork`: output shapes, normalization and settings."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

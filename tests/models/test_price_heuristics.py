@@ -1,7 +1,5 @@
 """Tuned baselines and the planner for price traces, and the agent pooling they rely on."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

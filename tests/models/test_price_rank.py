@@ -1,7 +1,5 @@
 """The price_rank baseline with prices that are published in advance."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

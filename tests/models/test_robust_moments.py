@@ -1,7 +1,5 @@
 """Robust observation moments: exact on ordinary data, independent of units, and insensitive to outliers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import reduce
 

@@ -3,8 +3,6 @@
 Each route plays the environment, which logs the episodes. `load_policy` then replays them by agent.
 """
 
-from __future__ import annotations
-
 from contextlib import closing
 from copy import deepcopy
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Running moments compared with NumPy, and the observation and return scalers."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 import torch

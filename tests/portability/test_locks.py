@@ -1,7 +1,5 @@
 """A run's lock is compatible with the ``flock`` of released versions, and is freed when its process exits."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import subprocess

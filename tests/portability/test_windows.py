@@ -1,7 +1,5 @@
 """The package works under simulated Windows restrictions."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import io

@@ -3,8 +3,6 @@
 Other libraries still see those parts, since they check the platform first. It writes to the current folder.
 """
 
-from __future__ import annotations
-
 import builtins
 import importlib
 import pkgutil

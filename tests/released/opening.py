@@ -7,8 +7,6 @@
 Everything is opened in a copy: nothing stored changes.
 """
 
-from __future__ import annotations
-
 import csv
 import json
 import pickle

@@ -3,8 +3,6 @@
 They are those that came with it and, in ``written``, the same with every setting, as its runs wrote them.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -6,8 +6,6 @@ had been handed eight messages, kept its marks (`marks.json`) and acknowledged n
 05a069e also holds a large array, and a message that has expired.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import pickle

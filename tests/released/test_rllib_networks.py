@@ -1,7 +1,5 @@
 """RLlib runs from before 0.3.0, which got no convolutions and no centralised critic, keep their networks."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import shutil

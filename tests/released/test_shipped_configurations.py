@@ -4,8 +4,6 @@
 configurations and sizes, run ``python -m tests.released.test_shipped_configurations``.
 """
 
-from __future__ import annotations
-
 import json
 import tempfile
 from pathlib import Path

@@ -3,8 +3,6 @@
 Running this module records them again: ``python -m tests.released.test_shop_episodes``.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from pathlib import Path
 from typing import Any

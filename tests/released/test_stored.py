@@ -1,7 +1,5 @@
 """What released versions stored opens today, and gives what it gave then."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """What commit 05a069e stored opens: see ``stored-05a069e/make.py``."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -1,7 +1,5 @@
 """The environments, modules and setup of the differential test."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Hashable
 from pathlib import Path

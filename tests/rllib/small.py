@@ -1,7 +1,5 @@
 """Small RLlib configurations, a custom allocation mechanism and a custom network."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Composite actions from training, with both trainers and RLlib scripts, to evaluation and `act`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

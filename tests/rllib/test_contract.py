@@ -3,8 +3,6 @@
 the range in ``setup.py``.
 """
 
-from __future__ import annotations
-
 import inspect
 import itertools
 from typing import Any

@@ -1,7 +1,5 @@
 """The centralised critic in RLlib's PPO, APPO and IMPALA."""
 
-from __future__ import annotations
-
 import itertools
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -3,8 +3,6 @@
 A feature is a function that returns what a user observes. It runs with both configurations.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterator

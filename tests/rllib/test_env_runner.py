@@ -1,7 +1,5 @@
 """Tests of env runner callbacks and metrics, run in-process without an algorithm."""
 
-from __future__ import annotations
-
 import weakref
 from functools import partial
 from types import SimpleNamespace

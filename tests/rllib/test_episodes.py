@@ -1,7 +1,5 @@
 """Tests of the conversion of `ArrayEpisodes` into train batches."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

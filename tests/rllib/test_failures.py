@@ -1,7 +1,5 @@
 """Tests that an environment error in a remote env runner stops training instead of restarting the runner."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

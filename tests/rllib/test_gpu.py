@@ -1,7 +1,5 @@
 """RLlib's algorithms on a simulated GPU: train, checkpoint, resume, evaluate."""
 
-from __future__ import annotations
-
 import time
 
 import pytest

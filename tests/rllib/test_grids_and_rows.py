@@ -1,7 +1,5 @@
 """Under RLlib's own configurations, a module tells a user's grid from rows of entities by its space alone."""
 
-from __future__ import annotations
-
 import pickle
 
 import numpy as np

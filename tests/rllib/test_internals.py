@@ -1,7 +1,5 @@
 """RLlib's private names behave as `camac_dra.rllib.internals` assumes, and no other module uses them."""
 
-from __future__ import annotations
-
 import ast
 import importlib
 import inspect
@@ -123,7 +121,7 @@ def test_episodes_become_a_batch_on_the_learners_device_without_an_update() -> N
     runner.stop()
     (rows,) = batch.policy_batches.values()
     assert (len(rows), rows[Columns.OBS].device) == (80, learner.device)
-    assert all(map(torch.equal, before, module.parameters()))
+    assert all(map(torch.equal, before, module.parameters(), strict=True))
 
 
 def test_synchronous_and_asynchronous_results_are_watched(ray_cluster: Any) -> None:

@@ -1,7 +1,5 @@
 """RLlib's learners open their gradient ports only on their Ray address."""
 
-from __future__ import annotations
-
 import os
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """Algorithms leave no folder in ``~/ray_results`` unless a program asks for one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

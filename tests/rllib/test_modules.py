@@ -1,7 +1,5 @@
 """Tests of the project's RLModules, without an algorithm."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

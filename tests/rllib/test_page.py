@@ -1,7 +1,5 @@
 """Tests that the code blocks in ``docs/rllib.md`` run unmodified, in order."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

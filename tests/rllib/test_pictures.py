@@ -1,7 +1,5 @@
 """Convolutions in RLlib's PPO, APPO and IMPALA."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

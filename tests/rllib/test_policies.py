@@ -1,7 +1,5 @@
 """Tests that `save_policies` either reproduces the algorithm's actions or names the unsupported setting."""
 
-from __future__ import annotations
-
 import itertools
 import sys
 from collections.abc import Callable, Iterator

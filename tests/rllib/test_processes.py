@@ -1,7 +1,5 @@
 """Tests that an RLlib run survives lost processes, starts on the free cores, and can be stopped."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Tests that RLlib runs have the same folder layout, commands and results as the project's own trainer."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

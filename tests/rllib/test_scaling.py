@@ -1,7 +1,5 @@
 """Tests of per-module `ObservationScaling`, and of custom layers in sampling versus learning."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

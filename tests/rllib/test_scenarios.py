@@ -1,7 +1,5 @@
 """Tests that the trainer option alone is enough to train every scenario with RLlib."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Tests that an RLlib run stops on a learner or environment error in any process."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from contextlib import contextmanager

@@ -1,7 +1,5 @@
 """Users' MultiAgentEnv classes: RLlib's examples with both trainers, and RLlib scripts that move over."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests that RLlib's algorithms train the project's networks, and that saved policies act the same."""
 
-from __future__ import annotations
-
 import copy
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """APPO and IMPALA do not wait for a slow simulator, and TensorBoard shows how much workers wait."""
 
-from __future__ import annotations
-
 import time
 from pathlib import Path
 from typing import Any

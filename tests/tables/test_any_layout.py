@@ -1,7 +1,5 @@
 """Known demand survives random layouts, and no input raises an unexpected exception."""
 
-from __future__ import annotations
-
 import gzip
 from collections.abc import Callable
 from pathlib import Path

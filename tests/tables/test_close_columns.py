@@ -1,7 +1,5 @@
 """Columns that are easily mistaken for the end time, the amount or the agent."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

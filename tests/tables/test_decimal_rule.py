@@ -1,7 +1,5 @@
 """`read_demand`, `Trace` and `load_csv` split cells and choose the decimal separator in the same way."""
 
-from __future__ import annotations
-
 import csv
 import io
 import random

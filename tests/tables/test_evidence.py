@@ -1,7 +1,5 @@
 """Roles inferred from the values of columns, regardless of their headings."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

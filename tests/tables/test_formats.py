@@ -1,7 +1,5 @@
 """Formats other than delimited text, as clusters, charging networks and monitoring write them."""
 
-from __future__ import annotations
-
 import gzip
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The same jobs give the same demand, however sacct or the Standard Workload Format writes them."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
@@ -52,7 +50,7 @@ def read_sacct(
     def fit(cell: str, size: int) -> str:
         return cell.ljust(size) if len(cell) <= size else cell[: size - 1] + "+"
 
-    (folder / "log").write_text("\n".join(" ".join(map(fit, line, widths)) for line in lines))
+    (folder / "log").write_text("\n".join(" ".join(map(fit, line, widths, strict=False)) for line in lines))
     return read_demand(folder / "log")
 
 

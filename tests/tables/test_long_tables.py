@@ -1,7 +1,5 @@
 """Long tables are read in little memory, and messages still name the right line."""
 
-from __future__ import annotations
-
 import tracemalloc
 from pathlib import Path
 

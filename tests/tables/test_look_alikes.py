@@ -1,7 +1,5 @@
 """Tables that resemble another kind of table, and could be silently misread."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Prices in nested JSON, with made-up values."""
 
-from __future__ import annotations
-
 import json
 
 import pandas as pd

@@ -1,7 +1,5 @@
 """Decimal separators and units in cells, including tables whose headings are times."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

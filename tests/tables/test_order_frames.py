@@ -1,7 +1,5 @@
 """Tests of reading orders from a data frame."""
 
-from __future__ import annotations
-
 import io
 from dataclasses import fields
 from datetime import date

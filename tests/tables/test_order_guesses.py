@@ -1,7 +1,5 @@
 """Tests that the reader of order tables warns of each guess that changes the work, and of nothing else."""
 
-from __future__ import annotations
-
 import io
 import random
 import re

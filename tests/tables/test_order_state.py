@@ -1,7 +1,5 @@
 """Tests of reading a shop's present state, and its dates in working time."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of reading a planner's table of orders."""
 
-from __future__ import annotations
-
 import csv
 import io
 import random

@@ -1,7 +1,5 @@
 """Tests of the reader of job shop files."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from collections.abc import Callable, Iterable

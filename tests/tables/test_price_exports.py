@@ -1,7 +1,5 @@
 """Price files in the forms that markets publish: zones, clock changes, nodes and several files."""
 
-from __future__ import annotations
-
 import shlex
 from pathlib import Path
 from zoneinfo import ZoneInfo

@@ -1,7 +1,5 @@
 """Tables of prices, and their alignment with the steps of a demand."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from datetime import UTC
 from pathlib import Path

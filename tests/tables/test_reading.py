@@ -1,7 +1,5 @@
 """End-to-end tests from a table to its demand, trace and configuration."""
 
-from __future__ import annotations
-
 import resource
 from datetime import UTC, datetime, timedelta
 from pathlib import Path

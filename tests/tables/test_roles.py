@@ -1,7 +1,5 @@
 """The assignment of roles to columns, and the options that override it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

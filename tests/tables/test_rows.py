@@ -1,7 +1,5 @@
 """The conversion of rows to demand: counter resets, jobs without an end, and invalid times."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Exports of ``sacct`` are read as sacct(1) defines their fields."""
 
-from __future__ import annotations
-
 import random
 from datetime import datetime, timedelta
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Small tables in the formats of utilities, clouds, clusters and shops, with their expected demand."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """Strict traces: errors cite their line, and only the converted arrays stay in memory."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Time formats and multi-column times, the resulting steps, and untidy files."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

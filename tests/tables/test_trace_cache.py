@@ -1,7 +1,5 @@
 """A small trace is parsed once, and a stale or modified result is never returned."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """Workbooks as Excel saves them."""
 
-from __future__ import annotations
-
 import io
 import zipfile
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Tests of parsing working hours and holidays."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

@@ -4,8 +4,6 @@
 `tests.fork_server` copies this file to its folder. It must run on nodes that lack the project.
 """
 
-from __future__ import annotations
-
 import os
 import runpy
 import sys

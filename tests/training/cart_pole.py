@@ -1,7 +1,5 @@
 """Gymnasium's CartPole-v0 as a single-agent vector environment, for learning tests."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Fixtures for the small runs that several test files share."""
 
-from __future__ import annotations
-
 import shutil
 from functools import partial
 from pathlib import Path

@@ -1,7 +1,5 @@
 """User-defined models for tests, some of them deliberately broken."""
 
-from __future__ import annotations
-
 import torch
 from torch import nn
 

@@ -1,7 +1,5 @@
 """Environments whose agents join, wait, leave and return by a random plan, and their plain value targets."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import ClassVar
 

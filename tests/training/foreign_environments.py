@@ -1,7 +1,5 @@
 """Stand-ins for third-party environments, which tests refer to by dotted path."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """A third-party environment whose jobs join and leave, and whose policy decides how many appear."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 from typing import Any

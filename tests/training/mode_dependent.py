@@ -1,7 +1,5 @@
 """A network with one layer that behaves differently in training mode and in evaluation mode."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import torch

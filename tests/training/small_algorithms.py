@@ -1,7 +1,5 @@
 """Helpers that build small algorithms on toy environments, without Ray."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any

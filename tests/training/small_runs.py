@@ -1,7 +1,5 @@
 """Test helpers that start, interrupt and resume small runs, and compare them bit for bit."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """A customised environment's rewards for agents that did not act go to their latest actions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Validation tries both most likely and sampled actions, and inference uses the better mode."""
 
-from __future__ import annotations
-
 import json
 import pickle
 import re

@@ -1,7 +1,5 @@
 """Generalised advantage estimation against a slow, obvious reference."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Behaviour common to all algorithms: learning, reproducibility, exact resume and divergence recovery."""
 
-from __future__ import annotations
-
 import io
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The auction learner, which learns the value of winning."""
 
-from __future__ import annotations
-
 from functools import partial
 
 import numpy as np

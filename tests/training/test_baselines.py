@@ -1,7 +1,5 @@
 """The baselines give the same results in place, from the cache and from the background process."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

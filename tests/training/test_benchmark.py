@@ -1,7 +1,5 @@
 """Benchmarks: the grid of runs, the result tables, and resuming after a kill."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """A stored run never answers for other code or data, and a simulator's own outputs are no change."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import os

@@ -1,7 +1,5 @@
 """Checkpoints round-trip or are rejected with a reason, and the last good one is always kept."""
 
-from __future__ import annotations
-
 import errno
 import hashlib
 import json

@@ -1,7 +1,5 @@
 """Workers train on different shops of a file. Everything else follows the file's order."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

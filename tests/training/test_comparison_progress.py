@@ -1,7 +1,5 @@
 """The progress of a comparison, in logs and on terminals."""
 
-from __future__ import annotations
-
 import io
 import threading
 

@@ -1,7 +1,5 @@
 """Training in turn-based games, and scores in competitive ones."""
 
-from __future__ import annotations
-
 import io
 import json
 from types import SimpleNamespace

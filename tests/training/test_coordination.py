@@ -1,7 +1,5 @@
 """Training, evaluation and resuming all use the configured coordination protocol."""
 
-from __future__ import annotations
-
 import json
 import pickle
 from pathlib import Path

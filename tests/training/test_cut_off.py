@@ -1,7 +1,5 @@
 """Episodes that ``max_episode_length`` ends too early are reported, and no verdict calls them whole."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 from pathlib import Path

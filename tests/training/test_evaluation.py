@@ -1,7 +1,5 @@
 """Evaluation: identical episodes for all policies, shares of the optimum, intervals and tables."""
 
-from __future__ import annotations
-
 import io
 import json
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Dropout, batch normalization and similar layers in a custom network do not distort learning."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """Evolution strategies: population members, learning and exact resume."""
 
-from __future__ import annotations
-
 import copy
 import io
 from functools import partial

@@ -1,7 +1,5 @@
 """The replay buffer: storage, sampling, state and input validation."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """A run writes the documented files, and stops for the right reasons."""
 
-from __future__ import annotations
-
 import errno
 import json
 import math

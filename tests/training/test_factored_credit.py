@@ -1,7 +1,5 @@
 """Factored credit: each action component is trained on the rewards of its own resource."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Edge cases in third-party environments: unusual action spaces, NaN, and equal treatment of baselines."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

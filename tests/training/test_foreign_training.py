@@ -1,7 +1,5 @@
 """Training, evaluation, resuming and validation in third-party environments."""
 
-from __future__ import annotations
-
 import json
 import logging
 import shlex

@@ -1,7 +1,5 @@
 """Every algorithm and network on a simulated GPU: train, checkpoint, resume, evaluate."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any

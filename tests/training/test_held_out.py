@@ -1,7 +1,5 @@
 """Training data are recognised by their content in every scenario, and replays are one sample."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 

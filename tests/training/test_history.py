@@ -1,7 +1,5 @@
 """The training history: aligned columns, bounded size and a lossless JSON round trip."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 

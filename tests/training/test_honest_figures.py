@@ -1,7 +1,5 @@
 """The held-out period runs as one episode, and served, lost and waiting work add up to the demand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Instances of an environment share nothing, and all rows of a comparison play the same episodes."""
 
-from __future__ import annotations
-
 import os
 import random
 import weakref

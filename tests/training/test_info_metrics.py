@@ -1,7 +1,5 @@
 """The simulator's own metrics, from its infos to the results that they decide."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Evaluations reuse a simulator's instances, unless that would change their episodes."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Schedule values at the start, middle and end."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

@@ -1,7 +1,5 @@
 """Recurrence, attention, centralised critics and action masks each solve a task that needs them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Agents learn from the reward with which they leave, however much longer their episode lasts."""
 
-from __future__ import annotations
-
 import logging
 from pathlib import Path
 

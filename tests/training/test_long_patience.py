@@ -1,7 +1,5 @@
 """Long deadlines: the contents of fragments, the memory estimate and the cost of a step."""
 
-from __future__ import annotations
-
 import weakref
 from pathlib import Path
 from unittest.mock import Mock

@@ -1,7 +1,5 @@
 """``training.check_memory: false`` lifts every refusal that rests on estimated memory, and no other."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

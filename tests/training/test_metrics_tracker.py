@@ -1,7 +1,5 @@
 """`MetricsTracker`: summaries, export and input validation."""
 
-from __future__ import annotations
-
 import json
 import math
 from pathlib import Path

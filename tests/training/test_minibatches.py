@@ -1,7 +1,5 @@
 """Minibatch splitting, and the metrics of an update."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Simulators whose score cannot rank policies, and the ordinary ones that resemble them."""
 
-from __future__ import annotations
-
 import json
 from contextlib import nullcontext
 

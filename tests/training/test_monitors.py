@@ -1,7 +1,5 @@
 """Constant signals are reported early, and a run recovers from an isolated huge reward."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 from gymnasium import spaces

@@ -1,7 +1,5 @@
 """Neighbours that a simulator names, lossy links, other team sizes, and the row without messages."""
 
-from __future__ import annotations
-
 import json
 from contextlib import closing
 

@@ -1,7 +1,5 @@
 """Neighbours in third-party environments, from the settings to the loaded policy."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """Agent ids and pictures, from the environment to the loaded policy."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from functools import partial
 

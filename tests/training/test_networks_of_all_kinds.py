@@ -1,7 +1,5 @@
 """Every network, critic and policy mapping trains, resumes bit-exactly and acts the same after loading."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 from typing import Any

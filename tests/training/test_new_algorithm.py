@@ -1,7 +1,5 @@
 """Adding an algorithm or a network takes one class, and its dotted path or a row of data."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

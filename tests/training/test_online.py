@@ -1,7 +1,5 @@
 """Online learning without Ray: adaptation, independence of agents, and rejection of bad updates."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """`Optimizer`: agreement with torch, gradient clipping, and handling of non-finite values."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from typing import Any

@@ -1,7 +1,5 @@
 """A study resumes although the trials of its killed driver still hold their folders' locks."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The overview curves that TensorBoard shows first."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Pareto studies: training, evaluation, caching, resuming and output files."""
 
-from __future__ import annotations
-
 import json
 import runpy
 import sys

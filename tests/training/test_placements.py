@@ -1,7 +1,5 @@
 """Instances that are open together have different indices, and all policies play an episode with the same."""
 
-from __future__ import annotations
-
 import os
 from contextlib import ExitStack
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A saved policy acts exactly like the trained policy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Progress displays, signal handling and TensorBoard events during training."""
 
-from __future__ import annotations
-
 import io
 import os
 import signal

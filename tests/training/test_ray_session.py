@@ -1,7 +1,5 @@
 """Ray is started only if sampling needs it, and failures produce clear errors."""
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

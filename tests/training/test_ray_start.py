@@ -1,7 +1,5 @@
 """Whatever needs Ray starts it through `start_ray`, and never leaves that to Ray, Tune or RLlib."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

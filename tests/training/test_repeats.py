@@ -1,7 +1,5 @@
 """Options for validation and the test, and the notices on episodes that repeat."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 

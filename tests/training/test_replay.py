@@ -1,7 +1,5 @@
 """Replay learners: n-step transitions against a slow reference, update counts, and DQN's targets."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """DQN and SAC runs from the command line, and loading and resuming their checkpoints."""
 
-from __future__ import annotations
-
 import os
 import pickle
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """The HTML report: its content, escaping, and independence from external resources."""
 
-from __future__ import annotations
-
 import json
 import re
 from html import unescape

@@ -1,7 +1,5 @@
 """A checkpoint remembers which agents had action masks in training, and they do not act without one."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The command that continues a run, and the number of workers that a run announces."""
 
-from __future__ import annotations
-
 import shlex
 from contextlib import closing
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A run goes on as if it had never stopped, and only where it belongs."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -1,7 +1,5 @@
 """The rewards in training and in the table add up to a third-party environment's payments."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import ClassVar

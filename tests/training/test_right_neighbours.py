@@ -1,7 +1,5 @@
 """Agents hear the right agents: their order, one-way links, opponents, and the graphs of stored runs."""
 
-from __future__ import annotations
-
 from contextlib import closing
 
 import networkx as nx

@@ -1,7 +1,5 @@
 """Sampling: fragments against manual stepping, reproducibility, and saved state."""
 
-from __future__ import annotations
-
 from functools import partial
 from typing import Any
 

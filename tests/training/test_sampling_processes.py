@@ -1,7 +1,5 @@
 """Env runners as Ray actors, which sample one fragment ahead of a central learner."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

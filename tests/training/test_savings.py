@@ -1,7 +1,5 @@
 """Savings on a price trace: exact values for a toy problem, the conclusion, and the report."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

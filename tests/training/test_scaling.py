@@ -1,7 +1,5 @@
 """Each policy normalizes observations with its own moments, and learning is insensitive to units."""
 
-from __future__ import annotations
-
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any

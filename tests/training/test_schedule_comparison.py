@@ -1,7 +1,5 @@
 """The rival and the verdict on job shops, computed by hand."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A scenario's `score_metric` decides the checkpoint, the rival, the verdict, the table and benchmarks."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A small end-to-end hyperparameter search, and resuming searches and trials."""
 
-from __future__ import annotations
-
 import csv
 import importlib.util
 import itertools

@@ -1,7 +1,5 @@
 """Search spaces: sampling, and errors that name the file and setting."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A signalling game that requires communication: each agent must name its neighbour's colour."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Bidding by slack (the time left until a deadline): the bids, the hindsight targets, and training."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

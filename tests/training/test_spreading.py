@@ -1,7 +1,5 @@
 """Evaluation on workers has the results and errors of one process, and leaves their training alone."""
 
-from __future__ import annotations
-
 import io
 import json
 import os

@@ -1,7 +1,5 @@
 """Stacks of policies act and learn as the same policies do one by one."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A kind of problem is one `Task`, and only `task_for` asks which kind a configuration has."""
 
-from __future__ import annotations
-
 import ast
 import json
 import re

@@ -1,7 +1,5 @@
 """Policies are ranked by the team's return, however many agents they let take part."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path

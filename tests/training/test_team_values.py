@@ -1,7 +1,5 @@
 """VDN and QMIX: team transitions, absent agents, action masks and the global state."""
 
-from __future__ import annotations
-
 from itertools import cycle
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Time limits apply within iterations, evaluations and the final comparison, at any problem size."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """`Trainer`: in-place training, the format of its results, and exact resume from checkpoints."""
 
-from __future__ import annotations
-
 import copy
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """A `Trainer` either runs the user's overrides, or says that it does not."""
 
-from __future__ import annotations
-
 import copy
 import threading
 from collections.abc import Callable
@@ -252,7 +250,7 @@ def test_gradient_hooks_apply_when_workers_sample(ray_cluster: Any) -> None:
     before = [parameter.detach().clone() for parameter in model.parameters()]
     next(model.parameters()).register_hook(torch.zeros_like)
     Trainer(Environment(PROBLEM), model, {"training": {"num_workers": 1}}).train(2)
-    frozen, *others = map(torch.equal, model.parameters(), before)
+    frozen, *others = map(torch.equal, model.parameters(), before, strict=True)
     assert frozen
     assert not all(others)
 

@@ -1,7 +1,5 @@
 """Transferring policies to a different set of agents, and rejecting incompatible transfers."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path

@@ -1,7 +1,5 @@
 """No way of opening a run imports the code that it names, in any setting or section, unless it is trusted."""
 
-from __future__ import annotations
-
 import hashlib
 import importlib
 import json

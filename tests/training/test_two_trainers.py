@@ -1,7 +1,5 @@
 """Both trainers repeat a seed across processes, step in every epoch, and rebuild their starting weights."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

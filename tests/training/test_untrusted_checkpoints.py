@@ -1,7 +1,5 @@
 """Untrusted checkpoints cannot run code, and corrupt ones are rejected immediately."""
 
-from __future__ import annotations
-
 import hashlib
 import io
 import json

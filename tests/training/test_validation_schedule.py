@@ -1,7 +1,5 @@
 """When a run validates, with ``training.evaluation_interval: auto`` and with a number."""
 
-from __future__ import annotations
-
 import pytest
 
 from camac_dra.environment.foreign import ForeignFactory

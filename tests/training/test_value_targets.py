@@ -1,7 +1,5 @@
 """For agents that join, wait and leave, every algorithm's value targets equal a plain reference's."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The verdict: its interval, its outcome, and the rival that every output names."""
 
-from __future__ import annotations
-
 import json
 import re
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """A run ends before training if a worker plays another problem, and only then."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A worker whose constructor raises ends the run with one message, whenever and wherever it starts."""
 
-from __future__ import annotations
-
 import logging
 import os
 import re

@@ -1,7 +1,5 @@
 """Tiny tasks with known optima. Each needs one capability: memory, attention or action masking."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from tests.games.matrix_games import FixedLengthEnvironment

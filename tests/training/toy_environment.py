@@ -5,8 +5,6 @@ minus the distance to a visible target. Observations are ``[number, target, step
 mean number of the present agents, presence, agent]``.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

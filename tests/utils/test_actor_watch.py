@@ -1,7 +1,5 @@
 """Tests that the watch tells silent actors from busy ones. They also check Ray's table of actors."""
 
-from __future__ import annotations
-
 import ctypes
 import re
 import sys

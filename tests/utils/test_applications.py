@@ -1,7 +1,5 @@
 """The core finds the applications' entry points by name."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

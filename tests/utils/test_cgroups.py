@@ -1,7 +1,5 @@
 """Cgroup limits cap the cores and memory that are reported as available."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Settings given on the command line."""
 
-from __future__ import annotations
-
 import argparse
 from typing import Any
 

@@ -1,7 +1,5 @@
 """``python -m camac_dra.utils``: exit code 0 or 2, no traceback, nothing half-written."""
 
-from __future__ import annotations
-
 import io
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """``ConfigLoader`` works with plain dicts, and saved configurations round-trip."""
 
-from __future__ import annotations
-
 import copy
 import json
 from pathlib import Path

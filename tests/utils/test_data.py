@@ -1,7 +1,5 @@
 """Data files in the specification's layouts, their plots and reports, and errors for bad files."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """``doctor`` detects problems and suggests remedies."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import shutil
 from pathlib import Path

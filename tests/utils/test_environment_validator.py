@@ -1,7 +1,5 @@
 """Validation of the names and files that a configuration refers to."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

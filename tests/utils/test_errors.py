@@ -1,7 +1,5 @@
 """Argument checks and their error messages."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Files and folders are written atomically."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

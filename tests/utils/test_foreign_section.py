@@ -1,7 +1,5 @@
 """The ``environment`` section for a third-party environment holds only the settings that apply to it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

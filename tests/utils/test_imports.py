@@ -1,7 +1,5 @@
 """One module imports the code that users name, and it refuses untrusted names."""
 
-from __future__ import annotations
-
 import ast
 import copy
 import pickle

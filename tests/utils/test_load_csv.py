@@ -1,7 +1,5 @@
 """`DataLoader.load_csv` reads spreadsheet exports, and matches pandas on plain CSV files."""
 
-from __future__ import annotations
-
 import gzip
 import random
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A loaded configuration updates its derived settings, and otherwise behaves like a plain dict."""
 
-from __future__ import annotations
-
 import ast
 import copy
 import json

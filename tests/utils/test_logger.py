@@ -1,7 +1,5 @@
 """``Logger`` writes each message once, to the screen and to files."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from pathlib import Path

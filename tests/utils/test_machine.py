@@ -1,7 +1,5 @@
 """The provenance record of a run."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

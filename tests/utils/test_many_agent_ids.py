@@ -1,7 +1,5 @@
 """The size check's advice for an environment with thousands of possible agents."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Memory and time are estimated for the whole configuration, and errors name the responsible setting."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Scenarios replace the defaults of the synthetic problem, and explicit settings replace theirs."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """A scenario's class declares its traits; subclasses inherit them, and runs store them."""
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

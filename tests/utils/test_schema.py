@@ -1,7 +1,5 @@
 """The schema, the files generated from it and the built-in configurations are consistent."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Interquartile means and bootstrap intervals."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

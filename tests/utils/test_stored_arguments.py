@@ -1,7 +1,5 @@
 """Arguments for users' code keep their types in a stored configuration, or are refused by name."""
 
-from __future__ import annotations
-
 import enum
 import shlex
 from collections import OrderedDict, defaultdict, namedtuple

@@ -1,7 +1,5 @@
 """Failed output never stops a command, and exit code 0 means that the command finished."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator

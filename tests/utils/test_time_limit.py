@@ -1,7 +1,5 @@
 """Time limits nest, and work that cannot finish in time is aborted early."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the conversion between dates and working time."""
 
-from __future__ import annotations
-
 import random
 from datetime import UTC, datetime
 from zoneinfo import ZoneInfo

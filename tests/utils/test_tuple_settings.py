@@ -1,7 +1,5 @@
 """Tuples and sets in the settings of a scenario, which YAML gives as lists."""
 
-from __future__ import annotations
-
 import re
 from typing import Any
 

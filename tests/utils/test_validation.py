@@ -1,7 +1,5 @@
 """Bad configurations get one error that lists every problem: path, rule, value, place."""
 
-from __future__ import annotations
-
 import pickle
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """A hypothetical for the ``gpu_carbon`` scenario: the saving if each day's carbon were known in advance."""
 
-from __future__ import annotations
-
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.allocation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.allocation.savings_text import cost_change, percent

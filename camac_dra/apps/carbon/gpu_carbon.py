@@ -7,8 +7,6 @@ samples the even-numbered days of demand, and evaluation samples the odd-numbere
 Axes: B parallel environments, N agents, R resources (one), D days, T past hours.
 """
 
-from __future__ import annotations
-
 import math
 from datetime import datetime
 from functools import cache

@@ -3,8 +3,6 @@
 Axes: J jobs, C classes of runtime.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import tzinfo
@@ -79,7 +77,8 @@ class Estimate:
         )
         shares = work / (work.sum() or 1.0)
         savings = (self.effect.saving or 0.0) * saved / (saved.sum() or 1.0)
-        return list(map(RuntimeClass, _LONGEST_RUNTIMES, counts.tolist(), shares.tolist(), savings.tolist()))
+        rows = zip(_LONGEST_RUNTIMES, counts.tolist(), shares.tolist(), savings.tolist(), strict=True)
+        return [RuntimeClass(name, int(jobs), share, saving) for name, jobs, share, saving in rows]
 
 
 def estimate_savings(

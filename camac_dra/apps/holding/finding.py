@@ -1,7 +1,5 @@
 """The sentences, tables and chart that report an estimate of the saving."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

@@ -3,8 +3,6 @@
 Times are Unix times, and durations are in seconds. An event that has not happened has an infinite time.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -3,8 +3,6 @@
 Axes: J jobs, H hours of a forecast, M possible run times.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """A capacity plan that begins with the saving from holding, as console text, JSON and a page."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass
 from textwrap import fill

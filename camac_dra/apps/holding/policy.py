@@ -8,8 +8,6 @@ taken to be exponentially distributed.
 Axes: J jobs, H hours of a forecast, M possible run times.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Compilation of the replay ahead of its first use."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.apps.holding.jobs import job_records

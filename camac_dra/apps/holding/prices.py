@@ -3,8 +3,6 @@
 Axes: T hours with prices, M hours with forecasts, H hours of a forecast.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -3,8 +3,6 @@
 Axes: J jobs, T hours, H hours of a forecast.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.apps.holding.jobs import Snapshot

@@ -1,7 +1,5 @@
 """The planning result for one resource: required capacity, waiting times and savings from pooling."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """The assumptions that are listed at the end of a plan's report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from camac_dra.apps.planning.answer import Question

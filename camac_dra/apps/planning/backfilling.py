@@ -24,8 +24,6 @@ therefore cannot accumulate.
 Axes: J jobs, S shapes.
 """
 
-from __future__ import annotations
-
 import math
 from functools import cached_property
 from typing import cast

@@ -1,7 +1,5 @@
 """Report text for plans whose resource is money. Such a plan recommends a budget instead of a capacity."""
 
-from __future__ import annotations
-
 from camac_dra.apps.planning.answer import Question, ResourcePlan
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import format_amount, format_number

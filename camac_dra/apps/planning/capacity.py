@@ -1,7 +1,5 @@
 """Search for the minimum capacity that meets a service level. Axes: W weeks, K teams, B capacities."""
 
-from __future__ import annotations
-
 from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass

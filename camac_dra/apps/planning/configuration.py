@@ -1,7 +1,5 @@
 """Generate a training configuration and its trace files from a demand table."""
 
-from __future__ import annotations
-
 import gzip
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence

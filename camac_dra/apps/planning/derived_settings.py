@@ -3,8 +3,6 @@
 Axes: N agents, R resources with a price.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

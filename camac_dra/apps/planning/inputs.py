@@ -3,8 +3,6 @@
 Axes: T steps, N agents, R resources, K teams. An agent is a team, or one kind of work within a team.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial

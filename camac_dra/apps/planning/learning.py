@@ -14,8 +14,6 @@ The load is broadcast to all agents. *Slack* is the number of steps that work ca
 Axes: X load levels, V distinct values of work, P slack values, T steps, B capacities, C classes.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Builds the section for one resource in a plan's HTML report, whose intended reader is a budget owner."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

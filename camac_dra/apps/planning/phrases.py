@@ -1,7 +1,5 @@
 """Human-readable formatting of numbers, amounts, waiting times and tables."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 

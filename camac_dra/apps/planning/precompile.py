@@ -1,7 +1,5 @@
 """Compilation of the simulators ahead of the first plan."""
 
-from __future__ import annotations
-
 import tempfile
 from pathlib import Path
 

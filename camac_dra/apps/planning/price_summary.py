@@ -1,7 +1,5 @@
 """Describe how a price table was read, so that the user can spot a wrong unit, zone or hour."""
 
-from __future__ import annotations
-
 import re
 from datetime import UTC
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Console output during planning: immediate messages and a progress bar."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections.abc import Iterator, Sequence

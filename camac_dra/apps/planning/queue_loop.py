@@ -15,8 +15,6 @@ Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H 
 done or overdue, P steps of the longest deadline, X loads, L positions in the service order.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

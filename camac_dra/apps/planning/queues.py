@@ -8,8 +8,6 @@ so it never displaces work that can still be on time.
 Axes: T steps, N agents, K teams, C classes of agents, W weeks, B capacities.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable
@@ -17,7 +15,6 @@ from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 from threading import Event
-from typing import TypeVar
 
 import numpy as np
 
@@ -27,8 +24,6 @@ from camac_dra.environment.allocation.deadlines import Order
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
 _MIN_THREADED_SIZE = 100_000  # steps times agents above which threading pays off
-
-Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
@@ -281,7 +276,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
     return np.array(_map_capacities(share, work, capacities))
 
 
-def _map_capacities(
+def _map_capacities[Result](
     function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray
 ) -> list[Result]:
     """Call ``function`` for each capacity, using a thread pool if the workload is large.

@@ -1,7 +1,5 @@
 """Read a quotas file in wide or long format. Axes: J rows, R resources."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Match the column headings in a quotas file to the resources in the demand table."""
 
-from __future__ import annotations
-
 import re
 from enum import IntEnum
 

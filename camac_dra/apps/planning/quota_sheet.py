@@ -1,7 +1,5 @@
 """Parse the cells of a quotas file and arrange them with one team per row. Axes: J rows."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace

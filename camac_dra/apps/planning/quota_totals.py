@@ -3,8 +3,6 @@
 Axes: Q rows, R resources.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass

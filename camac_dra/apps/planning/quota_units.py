@@ -1,7 +1,5 @@
 """Infer the unit and period of quotas, which may differ from those of the demand. Axes: R resources."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -1,7 +1,5 @@
 """Read each team's current quota from a file or from a column of the demand table. Axes: R resources."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Capacity plans and their output as console text, JSON and a shareable HTML page."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace

@@ -3,8 +3,6 @@
 Each rule is either one of the environment's queue disciplines or an auction with learned bids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -1,7 +1,5 @@
 """Two simulators with a common interface: one for pausable work, and one for jobs that cannot be split."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import dataclass, field, replace
 from functools import cached_property

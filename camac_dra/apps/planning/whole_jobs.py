@@ -3,8 +3,6 @@
 Axes: J jobs, K teams, W weeks, B capacities.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The sentences of a plan's report, and the conditions under which each sentence is included."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -14,14 +14,12 @@ Axes: P parties, K capacity groups, C classes of agents, L prices, R resources. 
 if they use the same capacity groups (see `market.Clearing`).
 """
 
-from __future__ import annotations
-
 import math
 import time
 import zlib
 from collections.abc import Callable, Collection, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -38,9 +36,8 @@ from camac_dra.utils.schema.base import NonNegative, Probability, Section, Seed
 TOPIC = "demand"
 """The bus topic on which the demand tables are published."""
 
-VersionedMessage: TypeAlias = tuple[int, Mapping[str, Any]]  # version, message
-Result = TypeVar("Result")
-Play: TypeAlias = Generator[None, None, Result]
+type VersionedMessage = tuple[int, Mapping[str, Any]]  # version, message
+type Play[Result] = Generator[None, None, Result]
 """A coroutine for one party's side of a decision. It yields after each publication, to let its peers run."""
 
 _WAIT_FRACTION = 0.2  # fraction of a decision's time spent waiting for a silent party
@@ -447,7 +444,7 @@ class Negotiator:
         return taken[0], cost
 
 
-def play_together(plays: Iterable[Play[Result]]) -> list[Result]:
+def play_together[Result](plays: Iterable[Play[Result]]) -> list[Result]:
     """Run the generators of several message exchanges in one thread, advancing each in turn until all finish.
 
     Each generator comes from a method such as `Negotiator.agree`. It yields after publishing a message, so

@@ -12,8 +12,6 @@ cost.
 Axes: B parallel environments, N agents, L prices, R resources. ``...`` stands for any number of axes.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass

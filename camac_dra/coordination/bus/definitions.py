@@ -13,8 +13,6 @@ of the script that defined the class.
 Ray is imported only on first use, because a local bus needs Ray for nothing else.
 """
 
-from __future__ import annotations
-
 import pickle
 import weakref
 from typing import Any
@@ -33,7 +31,7 @@ def has_usable_name(definition: Any, portable: bool) -> bool:
         return is_pickled_by_reference(definition)
     try:
         pickle.dumps(definition)
-    except (pickle.PicklingError, AttributeError):
+    except pickle.PicklingError, AttributeError:
         return False
     return True
 

@@ -10,8 +10,6 @@ offsets (sequence numbers) for each stream:
 An inbox accepts each message only once, however often the message is resent.
 """
 
-from __future__ import annotations
-
 import pickle
 import threading
 import time
@@ -271,7 +269,7 @@ def normalize_offsets(offsets: Any) -> Offsets:
             [str(sender_session), int(number), str(reason)]
             for sender_session, number, reason in offsets[REJECTED]
         ]
-    except (AttributeError, KeyError, TypeError, ValueError):
+    except AttributeError, KeyError, TypeError, ValueError:
         raise BusArgumentError(
             f"marks: must be a value returned by bus.marks(agent_id), got {offsets!r}"
         ) from None

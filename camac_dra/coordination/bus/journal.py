@@ -11,8 +11,6 @@ Guarantee: when ``sync`` returns, all previously added messages are on disk, pro
 fsync.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import itertools

@@ -1,19 +1,15 @@
 """The in-process transport, which connects a bus client to a shard through direct method calls."""
 
-from __future__ import annotations
-
 import os
 import threading
 import time
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.shard import Shard
 from camac_dra.coordination.bus.wire import Latest, Slot
 from camac_dra.utils.errors import BusArgumentError
-
-Result = TypeVar("Result")
 
 
 class LocalTransport:
@@ -42,7 +38,7 @@ class LocalTransport:
         """Transfer all pending data between the client and the shard, in both directions."""
         self._pump_and_call(lambda shard: None)
 
-    def _pump_and_call(self, call: Callable[[Shard], Result]) -> Result:
+    def _pump_and_call[Result](self, call: Callable[[Shard], Result]) -> Result:
         """Transfer all pending data between the client and the shard, then return ``call(shard)``."""
         with self._lock:
             published = self._shard.published

@@ -4,16 +4,12 @@ Python 3.14 can raise `KeyboardInterrupt` between a lock's ``__enter__`` and the
 statement, and then never calls ``__exit__`` (https://github.com/python/cpython/issues/148874).
 """
 
-from __future__ import annotations
-
 import sys
 from operator import attrgetter
-from typing import Any, TypeVar, cast
-
-AnyLock = TypeVar("AnyLock")
+from typing import Any, cast
 
 
-def interrupt_safe(lock: AnyLock) -> AnyLock:
+def interrupt_safe[AnyLock](lock: AnyLock) -> AnyLock:
     """Return ``lock``, wrapped if this version of Python needs it."""
     return cast(AnyLock, _GuardedLock(lock)) if sys.version_info[:2] == (3, 14) else lock
 

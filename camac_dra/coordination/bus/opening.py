@@ -10,7 +10,7 @@ import time
 import uuid
 import weakref
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Self, TypeAlias
+from typing import TYPE_CHECKING, Any, Self
 
 from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.journal import Journal
@@ -30,7 +30,7 @@ from camac_dra.utils.machine import available_cores
 if TYPE_CHECKING:
     from camac_dra.coordination.bus.ray_transport import RayTransport
 
-    Transport: TypeAlias = LocalTransport | RayTransport
+    type Transport = LocalTransport | RayTransport
 
 MAX_DEFAULT_SHARDS = 4  # `num_shards` may be set higher
 MAX_CONCURRENT_CALLS = 10_000  # per shard actor, including open polls

@@ -9,8 +9,6 @@ Checking that Ray is running before each call prevents neither failure, because 
 after the check. The shutdown must therefore wait for the bus's threads.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import os

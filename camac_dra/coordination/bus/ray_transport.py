@@ -3,8 +3,6 @@
 Each process runs two threads per shard, one that pushes and one that polls, so ``send`` never calls Ray.
 """
 
-from __future__ import annotations
-
 import logging
 import pickle
 import threading

@@ -12,8 +12,6 @@ and each connection is called a *session*. The shard accepts uploads only from t
 Messages within a session arrive in order.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections import deque
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The Ray actor that runs a shard. It imports little, so that it starts and restarts quickly."""
 
-from __future__ import annotations
-
 import asyncio
 import pickle
 import time

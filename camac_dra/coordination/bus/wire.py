@@ -13,18 +13,16 @@ Security: recipients unpickle messages, so all processes on a bus must trust eac
 cluster. Messages that are read from disk are first checked to contain only plain data.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
-RawEnvelope: TypeAlias = tuple[str, bytes]  # (sender, pickled message)
-Block: TypeAlias = Any  # pickled envelopes; a large block is a byte array, which Ray does not copy
-Slot: TypeAlias = tuple[str, str]  # (sender, topic)
-Latest: TypeAlias = tuple[int, bytes] | None  # (version, pickled message), or None if never published
-Offsets: TypeAlias = dict[str, Any]  # a recipient's position in each stream; see `Inbox.offsets`
+type RawEnvelope = tuple[str, bytes]  # (sender, pickled message)
+type Block = Any  # pickled envelopes; a large block is a byte array, which Ray does not copy
+type Slot = tuple[str, str]  # (sender, topic)
+type Latest = tuple[int, bytes] | None  # (version, pickled message), or None if never published
+type Offsets = dict[str, Any]  # a recipient's position in each stream; see `Inbox.offsets`
 # Keys of `Offsets`. Users store them, so the strings must not change.
 DELIVERED = "handed"
 REJECTED = "returned"

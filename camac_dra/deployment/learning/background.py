@@ -3,8 +3,6 @@
 Training updates run in a background thread. They pause while the actor chooses its agents' actions.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Iterator
 from concurrent.futures import Future, ThreadPoolExecutor, wait

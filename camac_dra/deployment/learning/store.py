@@ -5,8 +5,6 @@ no folder with the driver. The checkpoints have the same format as training chec
 agent.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import time

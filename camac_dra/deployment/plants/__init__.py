@@ -4,8 +4,6 @@ The ``--plant`` option selects one. Its value is ``http://HOST/PATH``, ``cgroups
 ``kubernetes:CONTEXT``, or a batch scheduler: ``slurm:`` or ``kubernetes-jobs:CONTEXT``.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 

@@ -6,8 +6,6 @@ occupies capacity, so it is taken into account when the limits of other agents a
 Axes: N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

@@ -14,8 +14,6 @@ Where the attribute cannot be set, a file in the user's home folder takes its pl
 Axes: N agents, R resources.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os
@@ -336,7 +334,7 @@ def _read_pressure(path: Path) -> float:
     """Return the total seconds for which some process was stalled, or NaN if the kernel does not say."""
     try:
         return 1e-6 * int(path.read_text().partition("total=")[2].split()[0])
-    except (OSError, ValueError, IndexError):  # a kernel booted without PSI has the file, but reading fails
+    except OSError, ValueError, IndexError:  # a kernel booted without PSI has the file, but reading fails
         return np.nan
 
 

@@ -1,7 +1,5 @@
 """A watchdog process that removes a plant's limits if the main process dies without removing them."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

@@ -5,8 +5,6 @@ an empty line to signal that it is ready, and reads the cleanup job from stdin a
 the job when stdin closes. The operating system closes stdin no matter how the parent exits.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

@@ -5,8 +5,6 @@ Redirects are never followed, so grants and tokens reach only the configured ser
 machine only over HTTPS, and messages show no part of a URL that may hold a key.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import ipaddress
@@ -70,7 +68,7 @@ class HttpResponse:
         """Return the parsed body, or ``{}`` if it is empty. Raise `PlantError` if it is not JSON."""
         try:
             return json.loads(self.body or b"{}")
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             start = self.body[:60].decode(errors="replace")
             raise PlantError(f"{self.url}: expected a JSON response, got {start!r}") from None
 
@@ -433,7 +431,7 @@ def _parse_retry_after(header: str) -> float:
     """Return the seconds to wait according to a Retry-After header; 0 if the header is missing or invalid."""
     try:
         return min(RETRY.parse_retry_after(header), MAX_RETRY_AFTER)
-    except (InvalidHeader, ValueError, OverflowError):
+    except InvalidHeader, ValueError, OverflowError:
         return 0.0
 
 

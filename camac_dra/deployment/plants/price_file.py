@@ -3,8 +3,6 @@
 Axes: R resources, T times.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from functools import partial
 from pathlib import Path

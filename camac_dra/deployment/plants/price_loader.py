@@ -1,7 +1,5 @@
 """Reloads the file or URL given to ``deploy --price``, and decides when its prices are stale."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Downloads prices from a URL, with credentials from the environment."""
 
-from __future__ import annotations
-
 import os
 import re
 from base64 import b64encode

@@ -12,8 +12,6 @@ Grants look like ``{"grants": {"team_a": {"cpu": 3.5, "gpu": 1}, ...}}`` and app
 The service must tolerate duplicate grants. The environment variable PLANT_TOKEN is sent as a bearer token.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import closing, suppress
 from typing import Any
@@ -133,7 +131,7 @@ class WebPlant(MeasuredPlant):
         self._check_names(key, "resources", value, self._resources)
         try:
             row = [float(value.get(name, u)) for name, u in zip(self._resources, defaults, strict=True)]
-        except (OverflowError, TypeError, ValueError):
+        except OverflowError, TypeError, ValueError:
             raise PlantError(
                 f"{self._url}/state: {key} must contain only numbers, got {value!r:.80}"
             ) from None

@@ -3,8 +3,6 @@
 Axes: n agents of one process, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import contextlib
 from dataclasses import replace
 from typing import Any

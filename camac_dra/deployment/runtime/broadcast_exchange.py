@@ -1,7 +1,5 @@
 """Sends each agent's message to all other agents over the message bus, without delay."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

@@ -1,10 +1,8 @@
 """Seeded fault injection: process kills, dropped and delayed messages, and network partitions."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
-from typing import Any, TypeAlias
+from typing import Any
 
 import numpy as np
 
@@ -41,7 +39,7 @@ class ChaosSpec(MessageFaults):
         return checked(cls, settings, "--chaos")
 
 
-Event: TypeAlias = tuple[str, Any]
+type Event = tuple[str, Any]
 """A fault and its target: ``kill_agents`` with a process index, ``kill_bus`` with a bus shard index, or
 ``cut`` with the agents on one side of a network partition. An empty set ends the partition."""
 

@@ -1,7 +1,5 @@
 """Opens and closes the plant selected by ``--plant``."""
 
-from __future__ import annotations
-
 import logging
 import math
 from contextlib import ExitStack

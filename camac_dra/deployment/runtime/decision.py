@@ -3,8 +3,6 @@
 Axes: N agents, n agents in one process, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Deploys a checkpoint: runs its agents as Ray actors against a plant and returns a summary."""
 
-from __future__ import annotations
-
 import hashlib
 import sys
 from collections.abc import Callable, Iterable
@@ -9,7 +7,7 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import ray
@@ -63,9 +61,6 @@ from camac_dra.utils.reporting.progress import EventWriter, StopRequest
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 from camac_dra.utils.schema.observations import observer_spec
-
-Loop = TypeVar("Loop", bound=DecisionLoop[Any])
-Result = TypeVar("Result", bound=Deployed)
 
 _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
     "--policy": "only trained agents are deployed. The first of environment.baselines is their fallback",
@@ -164,7 +159,7 @@ class Session(ExitStack):
         )
         self.folder = None if request.log_dir is None else writable_directory(request.log_dir)
 
-    def start(
+    def start[Loop: DecisionLoop[Any]](
         self,
         make_loop: Callable[..., Loop],
         steps: int | None,
@@ -192,7 +187,7 @@ class Session(ExitStack):
             self.failures.append(error)
         self._summary = self._loop.summary()
 
-    def result(self, kind: type[Result], **fields: Any) -> Result:
+    def result[Result: Deployed](self, kind: type[Result], **fields: Any) -> Result:
         """Return the result, with further ``fields``. Call it after the shutdown, whose errors count too."""
         failure = next(iter(self.failures), self._loop.failure)
         signal, simulated = self._stop.signal_number, self._request.plant is None

@@ -3,8 +3,6 @@
 Axes: N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable
@@ -24,7 +22,7 @@ from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, me
 from camac_dra.deployment.runtime.host import BatchPolicy, Host
 from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionMetrics, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options
-from camac_dra.deployment.runtime.plant_thread import PlantThread, Result
+from camac_dra.deployment.runtime.plant_thread import PlantThread
 from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
@@ -156,7 +154,7 @@ class Deployment(DecisionLoop[Summary]):
         """
         try:
             super().run(decisions, stop)
-        except (PlantError, FleetError):
+        except PlantError, FleetError:
             self._collect_learning()
             raise
         self._collect_learning()
@@ -263,7 +261,7 @@ class Deployment(DecisionLoop[Summary]):
         shortfalls = [] if self._shortfalls is None else self._shortfalls.worst()
         return self.telemetry.summary(*self._runtime_totals(), shortfalls)
 
-    def _call(self, function: Callable[[], Result], kind: type[Result]) -> Result:
+    def _call[Result](self, function: Callable[[], Result], kind: type[Result]) -> Result:
         """Call the plant with retries, and check that the result is an instance of ``kind``."""
         result = self._plant_thread.call_with_retries(function, self.options.outage + self.plant.interval)
         return check_instance("the plant's return value", result, kind, PlantError)

@@ -1,7 +1,5 @@
 """Errors of policies and of users' agents, in a form that can travel from an agent process."""
 
-from __future__ import annotations
-
 import traceback
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """Starts, queries, supervises and stops the agent processes on a Ray cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import pickle
 import time

@@ -6,8 +6,6 @@ keeps setting each gauge to its latest value.
 Axes: G gauges, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import atexit
 import math
 import threading

@@ -3,8 +3,6 @@
 Axes: N agents, n agents of one process, M neighbours.
 """
 
-from __future__ import annotations
-
 import pickle
 import time
 from abc import ABC, abstractmethod

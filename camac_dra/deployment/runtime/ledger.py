@@ -3,8 +3,6 @@
 Axes: N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import math

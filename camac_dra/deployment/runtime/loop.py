@@ -1,7 +1,5 @@
 """The parts of the decision loop that all problems share: the bus, the agent processes, pacing and faults."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math
@@ -10,7 +8,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar, Generic, Self, TypeVar
+from typing import Any, ClassVar, Self
 
 import numpy as np
 
@@ -33,7 +31,6 @@ _SPARE_BATCHES = 1000  # room in a queue for batches whose acknowledgement is st
 
 _log = logging.getLogger(__name__)
 
-SummaryType = TypeVar("SummaryType")
 Report = Callable[[int, dict[str, float]], None]
 """Callback that receives the index of a decision and its metrics by TensorBoard tag."""
 
@@ -73,7 +70,7 @@ class Options:
                 raise ConfigurationError(f"{name} must be {rule}, got {value}")
 
 
-class DecisionLoop(ABC, Generic[SummaryType]):
+class DecisionLoop[SummaryType](ABC):
     """Runs agents as Ray actors on a message bus. Call `run` or `step`, then `close`. Not thread-safe.
 
     Attributes:

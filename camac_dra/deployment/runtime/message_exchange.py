@@ -3,8 +3,6 @@
 Axes: N agents in total, n in this process, P processes, M neighbours, D steps of history, C message size.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

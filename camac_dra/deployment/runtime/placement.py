@@ -1,7 +1,5 @@
 """Assigns agent processes to cluster nodes and checks that those nodes are reachable."""
 
-from __future__ import annotations
-
 import time
 from collections import Counter
 from concurrent.futures import Future, ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """Timeouts and retries for calls to a plant that may fail or hang."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading
@@ -10,11 +8,9 @@ from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
 from camac_dra.utils.errors import PlantError
-
-Result = TypeVar("Result")
 
 CLOSE_TIMEOUT = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
 _STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
@@ -50,7 +46,7 @@ class PlantThread:
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         threading.Thread(target=self._serve, name="plant", daemon=True).start()
 
-    def call_with_retries(self, call: Callable[[], Result], seconds: float) -> Result:
+    def call_with_retries[Result](self, call: Callable[[], Result], seconds: float) -> Result:
         """Return the result of ``call()``, retrying on errors for at most ``seconds``.
 
         Raises:
@@ -71,7 +67,7 @@ class PlantThread:
                     _log.warning("A call to the plant failed; retrying for up to %g s: %s", seconds, problem)
             time.sleep(_RETRY_SECONDS)
 
-    def call(self, call: Callable[[], Result], seconds: float) -> Result:
+    def call[Result](self, call: Callable[[], Result], seconds: float) -> Result:
         """Run ``call()`` on the plant thread and return its result, or re-raise its exception.
 
         Raises:

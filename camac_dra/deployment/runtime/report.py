@@ -1,7 +1,5 @@
 """The result of a deployment, formatted as text, JSON or an HTML report."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any

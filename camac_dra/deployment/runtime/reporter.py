@@ -1,7 +1,5 @@
 """Passes a deployment's metrics to TensorBoard, the report and the screen."""
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable, Mapping

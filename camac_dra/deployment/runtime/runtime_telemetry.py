@@ -1,7 +1,5 @@
 """The metrics that all deployments have: latency, fallbacks, messages, restarts and finished episodes."""
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, fields

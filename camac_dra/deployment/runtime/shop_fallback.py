@@ -1,7 +1,5 @@
 """The dispatching rule that decides a simulated shop's auctions if a bid is missing."""
 
-from __future__ import annotations
-
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, Decision
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment

@@ -1,7 +1,5 @@
 """The metrics and the final summary of a deployment on the allocation problem."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace

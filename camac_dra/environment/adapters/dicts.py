@@ -5,8 +5,6 @@ It is intended for custom loops and for agents that use a message bus.
 N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import math
 import shutil
 import sys
@@ -109,7 +107,7 @@ def _check_amount(label: str, value: Any) -> float:
     """Convert `value` to a finite, non-negative float, or raise `ResourceError`."""
     try:
         amount = float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         amount = math.nan
     if not 0.0 <= amount < math.inf:
         raise ResourceError(f"{label} must be a finite, non-negative number, got {value!r}")
@@ -342,7 +340,7 @@ class Environment:
                 check_one_of(f"each key of {name}s", agent, self.agent_ids, ActionError)
             try:
                 rows[self._index[agent]] = np.asarray(value, np.float64).reshape(shape)
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 rows[self._index[agent]] = np.nan
         rows[~self.core.present[0]] = 0.0
         valid = (rows >= 0.0) & (rows <= upper) & (not discrete or rows == np.rint(rows))  # false for NaN

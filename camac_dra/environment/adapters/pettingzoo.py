@@ -1,7 +1,5 @@
 """The environment as a PettingZoo ``ParallelEnv``. Needs PettingZoo (the extra ``pettingzoo``)."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any, ClassVar
 

@@ -1,7 +1,5 @@
 """The environment as an RLlib ``MultiAgentEnv`` (new API stack), so that stock RLlib and Tune can use it."""
 
-from __future__ import annotations
-
 import inspect
 import itertools
 from collections.abc import Mapping

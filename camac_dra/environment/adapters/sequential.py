@@ -3,8 +3,6 @@
 N agents; the batch axis of all arrays has length 1.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 from collections.abc import Callable, Mapping
@@ -244,5 +242,5 @@ def _to_float_array(value: Any) -> np.ndarray:
     """Convert a value to a float array; return NaN if it is not numeric."""
     try:
         return np.asarray(value, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return np.array(np.nan)

@@ -3,8 +3,6 @@
 Axes: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from itertools import pairwise
 from typing import Any

@@ -1,7 +1,5 @@
 """Support for user-defined allocation mechanisms."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Collection
 from contextlib import suppress

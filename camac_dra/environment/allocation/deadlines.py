@@ -13,8 +13,6 @@ Axes: B environments, N agents, R resources, K capacity groups, P steps to the d
 L priority ranks.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -8,8 +8,6 @@ See Bertsekas and Gallager, Data Networks (1992), section 6.5.2. For bundles of 
 Dominant Resource Fairness (NSDI 2011).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import Any
 

@@ -5,8 +5,6 @@ The index of the groups is built once and reused in every step.
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any
 

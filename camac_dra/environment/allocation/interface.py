@@ -3,8 +3,6 @@
 `allocate` validates its arguments. `get_mechanism` returns a faster function that skips the validation.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, Protocol

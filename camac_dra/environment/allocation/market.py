@@ -10,8 +10,6 @@ quantity is then interpolated linearly between its two bids, so the quantities a
 Axes: B environments, N agents, K capacity groups, P prices, R resources; ``...`` stands for any leading axes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 

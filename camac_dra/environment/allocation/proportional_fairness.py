@@ -8,8 +8,6 @@ If groups partly overlap, a primal-dual interior-point method first identifies t
 of those limits. Many environments and resources are solved in one batch.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any

@@ -3,8 +3,6 @@
 Agents of equal rank share the remaining capacity in proportion to their requests.
 """
 
-from __future__ import annotations
-
 from itertools import pairwise
 from typing import Any
 

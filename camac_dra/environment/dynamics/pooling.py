@@ -7,8 +7,6 @@ arrived in the same step, each agent is served in proportion to its arrivals.
 Axes: T steps, B parallel environments, N agents, C classes of agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

@@ -3,8 +3,6 @@
 Axes: B parallel environments, S steps in the trace, H coming steps, R resources.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import pandas as pd
 

@@ -6,8 +6,6 @@ Axes: B parallel environments, N agents, R resources, K capacity groups, P steps
 L priority ranks.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement

@@ -5,8 +5,6 @@ Used by the oracle, which knows the future, and by planners that rely on forecas
 Axes, always in this order: T periods, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 

@@ -14,8 +14,6 @@ Axes, always in this order: T periods, Q queues, P (pool, queue) pairs, M pools.
 pool that serves it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -3,8 +3,6 @@
 Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

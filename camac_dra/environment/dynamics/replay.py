@@ -4,8 +4,6 @@ Axes, always in this order: B parallel environments, N agents, R resources, K ca
 in the selected period, A timestamps in the whole demand trace, T past steps.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import Any

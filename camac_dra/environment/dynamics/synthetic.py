@@ -3,8 +3,6 @@
 Agents may also leave and rejoin during an episode.
 """
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -6,8 +6,6 @@ MultiDiscrete, MultiBinary) or *continuous components* (Box, Simplex), which are
 Axes: D discrete components, C continuous components.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any

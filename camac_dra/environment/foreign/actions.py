@@ -6,8 +6,6 @@ all agents, called the common space.
 Axes: B parallel environments, D components of an action in the common space.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Hashable, Iterable, Mapping, Sequence
 from typing import Any
@@ -149,7 +147,7 @@ def _clip_to_space(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
     low = space.low.ravel()
     high = space.high.ravel()
     if space.dtype is not None and space.dtype.kind == "f":
-        largest = np.finfo(space.dtype).max  # in place of an infinite bound
+        largest = np.finfo(space.dtype.name).max  # in place of an infinite bound
         above_low = np.maximum(numbers, np.maximum(low, -largest))
         return np.minimum(above_low, np.minimum(high, largest)).astype(space.dtype)
     if numbers.dtype.kind == "f":
@@ -198,7 +196,7 @@ def _sample(leaf: Any) -> Any:
     try:
         with np.errstate(over="raise", invalid="raise"):
             return leaf.sample()
-    except (ArithmeticError, ValueError):
+    except ArithmeticError, ValueError:
         share = leaf.np_random.random(leaf.shape)
         return (1.0 - share) * leaf.low + share * leaf.high
 

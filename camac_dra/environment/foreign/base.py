@@ -3,8 +3,6 @@
 Axes: B parallel environments, N agents.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 from abc import ABC, abstractmethod

@@ -1,7 +1,5 @@
 """The calling convention of the functions in ``environment.baselines``."""
 
-from __future__ import annotations
-
 import inspect
 from collections.abc import Callable, Hashable, Mapping
 from typing import Any

@@ -6,8 +6,6 @@ violates the PettingZoo API but is still unambiguous. Errors and warnings name t
 Axes: N agents.
 """
 
-from __future__ import annotations
-
 import inspect
 import math
 import traceback
@@ -350,7 +348,7 @@ class CheckedEnvironment:
         """Convert a reward to a float; raise an error unless it represents a single finite number."""
         try:
             number = float(reward.item() if isinstance(reward, np.ndarray) else reward)
-        except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor
+        except TypeError, ValueError, OverflowError, RuntimeError:  # the last from a tensor
             number = np.nan
         if not -FLOAT32_MAX <= number <= FLOAT32_MAX:
             raise ConfigurationError(
@@ -380,7 +378,7 @@ class CheckedEnvironment:
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NO_AGENTS, _NO_AGENTS
-        except (TypeError, ValueError, RuntimeError):  # an array or a tensor, which is rejected below
+        except TypeError, ValueError, RuntimeError:  # an array or a tensor, which is rejected below
             pass
         terminated = self._flagged_agents("terminations", terminations)
         truncated = self._flagged_agents("truncations", truncations)

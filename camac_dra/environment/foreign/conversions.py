@@ -1,7 +1,5 @@
 """Presents RLlib and Gymnasium environments and turn-based games through PettingZoo's parallel API."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from contextlib import nullcontext, suppress
 from typing import Any

@@ -3,8 +3,6 @@
 Ray is not imported for a factory that creates anything else.
 """
 
-from __future__ import annotations
-
 import inspect
 import re
 import sys
@@ -142,6 +140,6 @@ def _may_lack_context(parameter: str, error: Exception) -> bool:
 def _mentions_multi_agent_class(function: Factory) -> bool:
     try:
         variables = inspect.getclosurevars(function)
-    except (TypeError, ValueError):  # not a Python function, or a closure that is not yet filled
+    except TypeError, ValueError:  # not a Python function, or a closure that is not yet filled
         return False
     return any(map(is_multi_agent_class, [*variables.globals.values(), *variables.nonlocals.values()]))

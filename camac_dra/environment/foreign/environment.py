@@ -3,8 +3,6 @@
 Axes: B parallel environments, N agents.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -466,7 +464,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """Convert the action of each present agent to the dtype and bounds of its action space."""
         try:
             actions = dict(actions)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             raise ActionError(f"actions must be a dict keyed by agent, got {actions!r}") from None
         for name in actions:
             if name not in self._index:

@@ -1,7 +1,5 @@
 """Creates the third-party environment that ``environment.factory`` names."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import inspect
 import re
@@ -37,12 +35,12 @@ from camac_dra.environment.foreign.placements import (
     training_placement,
 )
 from camac_dra.environment.foreign.pool import InstancePool
+from camac_dra.migrations.simulators import installed_factory
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
 from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.migrations.simulators import installed_factory
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
 from camac_dra.utils.schema.topology import SIMULATOR
@@ -211,7 +209,7 @@ class ForeignFactory:
         """Whether the callable requires ``num_envs``, and the options leave it open."""
         try:
             parameter = inspect.signature(self._load()).parameters.get("num_envs")
-        except (ConfigurationError, ValueError):  # `make` reports the first; compiled code has no signature
+        except ConfigurationError, ValueError:  # `make` reports the first; compiled code has no signature
             return False
         required = parameter is not None and parameter.default is parameter.empty
         if required and "num_envs" in self.options and self.path.startswith("vmas."):

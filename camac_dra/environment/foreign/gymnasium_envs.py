@@ -1,7 +1,5 @@
 """Presents Gymnasium environments, which include RLlib's, through PettingZoo's parallel API."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any

@@ -3,8 +3,6 @@
 Axes: B parallel environments, N agents, M neighbours, F features.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

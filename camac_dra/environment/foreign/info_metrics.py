@@ -3,8 +3,6 @@
 Axes: B parallel environments, K metrics, N agents.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from typing import Any

@@ -1,7 +1,5 @@
 """Finds the action masks that an environment gives under another name or elsewhere than ``action_mask``."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Hashable, Mapping, Sequence
 from operator import length_hint
 from typing import Any

@@ -1,7 +1,5 @@
 """Reads the action masks of a third-party environment."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Mapping
 from typing import Any
 

@@ -3,8 +3,6 @@
 Axes: N agents, M neighbours.
 """
 
-from __future__ import annotations
-
 import traceback
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass

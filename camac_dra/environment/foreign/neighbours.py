@@ -3,8 +3,6 @@
 Axes: N agents, M neighbours.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -6,8 +6,6 @@ the number of workers, so a simulator may derive its data from it. Two policies 
 same episode at the same time.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from camac_dra.environment.foreign.env_context import Placement

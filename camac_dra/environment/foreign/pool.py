@@ -1,16 +1,13 @@
 """The source of a vector environment's instances, which may keep them for a later one."""
 
-from __future__ import annotations
-
 import zlib
-from typing import TypeAlias
 
 from camac_dra.environment.foreign.instance import Instance, Recipe
 from camac_dra.environment.foreign.placements import NUM_EPISODE_INDICES
 from camac_dra.environment.foreign.processes import ProcessInstance
 
-AnyInstance: TypeAlias = Instance | ProcessInstance
-_Key: TypeAlias = tuple[int, int | None]  # the index and the seed that an instance was created with
+type AnyInstance = Instance | ProcessInstance
+type _Key = tuple[int, int | None]  # the index and the seed that an instance was created with
 
 
 class InstancePool:

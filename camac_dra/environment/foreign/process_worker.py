@@ -1,7 +1,5 @@
 """The child's side of a `ProcessInstance`."""
 
-from __future__ import annotations
-
 import faulthandler
 import sys
 import traceback

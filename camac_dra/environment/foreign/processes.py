@@ -1,7 +1,5 @@
 """Runs an `Instance` in a child process, for simulators that allow one instance per process or may crash."""
 
-from __future__ import annotations
-
 import os
 import queue
 import signal

@@ -1,7 +1,5 @@
 """Makes an episode follow from its seed, also if the environment ignores the seed passed to ``reset``."""
 
-from __future__ import annotations
-
 import gc
 import random
 import sys

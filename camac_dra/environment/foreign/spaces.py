@@ -4,8 +4,6 @@ The padding of observations and actions follows Terry et al., "Revisiting Parame
 Deep Reinforcement Learning", 2020.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 from typing import Any
 
@@ -243,7 +241,7 @@ def is_plain(agent_spaces: Sequence[Any]) -> bool:
 def _check_observation_space(name: Hashable, space: Space) -> None:
     try:
         has_size = isinstance(space, spaces.Box) or spaces.flatten_space(space).shape == (flatdim(space),)
-    except (NotImplementedError, ValueError):  # an unknown class, or a variable length
+    except NotImplementedError, ValueError:  # an unknown class, or a variable length
         has_size = False
     if not has_size:
         raise ConfigurationError(

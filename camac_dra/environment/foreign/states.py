@@ -1,7 +1,5 @@
 """Reads the global state that a third-party environment offers through ``state()``."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -3,8 +3,6 @@
 Arrays are never broadcast and out-of-range indices never wrap around, because either could hide an error.
 """
 
-from __future__ import annotations
-
 import copy
 import reprlib
 from collections.abc import Hashable
@@ -26,7 +24,7 @@ def to_real_array(value: Any) -> np.ndarray | None:
         array = np.asarray(value)
         if array.dtype.kind == "O" and value is not None:
             array = array.astype(np.float64)
-    except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor with a gradient
+    except TypeError, ValueError, OverflowError, RuntimeError:  # the last from a tensor with a gradient
         return None
     return array if array.dtype.kind in "biuf" else None
 
@@ -148,7 +146,7 @@ def get_observation_part(agent: Hashable, observation: Any, key: Any, path: str 
     """
     try:
         return observation[key]
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         raise _observation_error(agent, path, f"have the entry {key!r}", observation) from None
 
 

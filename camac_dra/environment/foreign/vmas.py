@@ -3,8 +3,6 @@
 Axes: B parallel environments, N agents.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
@@ -62,7 +60,7 @@ class VmasVectorEnvironment(ThirdPartyEnvironment):
         self._seed = NO_SEED  # of the running episodes
         self._steps = 0
         self._raw = self._call("reset", seed=0)  # the latest observations, one batch per agent
-        own_observations = map(env.get_agent_observation_space, env.agents, self._raw)
+        own_observations = map(env.get_agent_observation_space, env.agents, self._raw, strict=True)
         common = CommonSpaces(
             [agent.name for agent in env.agents],
             [_from_gym(space) for space in own_observations],

@@ -7,8 +7,6 @@ on their unit or offset. Amounts are in `Constraints.unit`.
 Axes: B environments, N agents, R resources, K capacity groups, T coming periods.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

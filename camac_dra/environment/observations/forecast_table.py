@@ -3,8 +3,6 @@
 Axes: B environments, N agents or n of them, R resources, W hours of history, T coming periods, F values.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import IntEnum
 from functools import lru_cache

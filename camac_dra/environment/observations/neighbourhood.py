@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, M neighbours, R resources, F features.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import scipy
 

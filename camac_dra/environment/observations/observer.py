@@ -25,8 +25,6 @@ The row continues with:
   The function `slacks` chooses these thresholds.
 """
 
-from __future__ import annotations
-
 from pkgutil import resolve_name
 from typing import Any, Protocol
 

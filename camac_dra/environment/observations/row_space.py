@@ -1,7 +1,5 @@
 """The observation space that marks observations as rows of entities."""
 
-from __future__ import annotations
-
 from gymnasium import spaces
 
 

@@ -1,7 +1,5 @@
 """The observation sizes of a problem with deadlines, computed without building an observer."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints

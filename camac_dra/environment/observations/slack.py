@@ -11,8 +11,6 @@ deployment that runs indefinitely.
 Axes: B parallel environments, N agents, R resources, C features, S slacks, D steps of a day.
 """
 
-from __future__ import annotations
-
 from enum import IntEnum
 from typing import Any
 

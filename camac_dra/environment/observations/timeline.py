@@ -6,8 +6,6 @@ History is hourly whatever the step length, so the cost of a forecast does not d
 Axes: B environments, N agents, R resources, W hours of history, T coming periods.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from dataclasses import dataclass
 from functools import cached_property

@@ -10,8 +10,6 @@ Agent i's own value ``v_i`` is counted in full, including its costs for waiting 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator
 
 import numpy as np

@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints

@@ -3,8 +3,6 @@
 Axes, always in this order: B environments, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import cached_property
 

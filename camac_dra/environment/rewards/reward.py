@@ -15,8 +15,6 @@ weights: (1, 1, 0) for `efficiency`, (0, 0, 1) for `fairness`, and (0.7, 0.7, 0.
 Axes, always in this order: B environments, N agents, R resources, O objectives.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -111,7 +109,7 @@ def _mean(returned: Any) -> float:
     """Return the mean of a number or an array, or NaN if it is empty or not numeric."""
     try:
         numbers = np.asarray(returned, np.float64)
-    except (TypeError, ValueError, RuntimeError):  # RuntimeError: a tensor that requires gradients
+    except TypeError, ValueError, RuntimeError:  # RuntimeError: a tensor that requires gradients
         return math.nan
     return float(numbers.mean()) if numbers.size else math.nan
 

@@ -3,8 +3,6 @@
 Axes, always in this order: B parallel environments, N agents, L choices.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 _MIN_LOAD = 1e-6  # keeps the toll of an idle agent finite

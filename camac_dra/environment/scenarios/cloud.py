@@ -11,8 +11,6 @@ Fragmentation Gradient Descent", USENIX ATC 2023.
 Axes, always in this order: B parallel environments, G cards, N agents (hosts), T steps (one pod per step).
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar, Literal
 
@@ -376,8 +374,8 @@ class Cloud(Dynamics):
             world, _ = self.settle(world, draw, grants[-1])
         cards = self._start["cards"].sum(axis=1) // PARTS  # (B, N)
         max_used = np.minimum(
-            list(map(max_usable_gpus, cards.sum(axis=1), pods)),
-            list(map(max_acceptable_gpus, cards, world["model"], pods)),
+            list(map(max_usable_gpus, cards.sum(axis=1), pods, strict=True)),
+            list(map(max_acceptable_gpus, cards, world["model"], pods, strict=True)),
         )  # (B,)
         requested = (pods[..., NUMBER] * pods[..., PART]).sum(axis=1) / PARTS  # (B,)
         objective = Objective.of(weights, self.constraints, self.problem)

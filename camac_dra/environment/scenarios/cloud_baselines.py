@@ -3,8 +3,6 @@
 Axes, always in this order: B parallel environments, N agents (hosts), R resources, X features.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 
 import numpy as np

@@ -6,8 +6,6 @@ Files have the columns of the published traces of Alibaba's GPU cluster (``openb
 Axes, always in this order: B parallel environments, G cards, N hosts; J pods, M GPU models, L core levels.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections import Counter

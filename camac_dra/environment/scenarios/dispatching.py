@@ -3,8 +3,6 @@
 Axes: B environments, N orders, M machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 import numpy as np

@@ -11,8 +11,6 @@ variable sized vector bin packing", ICSOC 2018).
 Axes, always in this order: B parallel environments, N agents (users), L choices, R resources (servers).
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Iterator, Sequence
 

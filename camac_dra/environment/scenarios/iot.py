@@ -11,8 +11,6 @@ from a trace of delivery ratios.
 Axes, always in this order: B parallel environments, N agents (nodes), L choices, R resources (channels).
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Sequence
 

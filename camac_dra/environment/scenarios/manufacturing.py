@@ -13,8 +13,6 @@ other operations have finished.
 Axes, always in this order: B parallel environments, N orders, L operations per order, M machines, X features.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Any, ClassVar, Literal
 

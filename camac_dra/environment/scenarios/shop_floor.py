@@ -16,8 +16,6 @@ The shop's state, called a floor, is a dict of arrays like the state of any `Dyn
   of its repair. A failure's time is set to infinity once the failure has happened.
 """
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 

@@ -15,8 +15,6 @@ transport capacity per period, which all stages share.
 Axes, always in this order: T periods, B parallel environments, N stages; M periods until goods arrive.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Annotated, Any
 

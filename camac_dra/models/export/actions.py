@@ -1,7 +1,5 @@
 """The conversion of actions to an agent's own space, in torch, for the exporter to trace."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Compares an exported graph with its policy, on random inputs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from typing import Any
 

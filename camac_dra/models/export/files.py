@@ -1,7 +1,5 @@
 """Writes a policy as ONNX files, with torch's exporter."""
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -4,8 +4,6 @@ The networks, scalers and heads are the policy's own. The conversions of ``envir
 code, which the exporter cannot trace, so this file has their equivalents in torch.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace

@@ -6,8 +6,6 @@ Axes: n agents, B environments, R resources, M series, D days, W hours of histor
 X predictors.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

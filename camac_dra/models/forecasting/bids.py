@@ -7,8 +7,6 @@ Axes: S scenarios, B environments, n bidding agents, m announcing agents, R reso
 H coming steps, P premiums. Compiled functions handle one resource of one environment.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from itertools import product
 from typing import NamedTuple

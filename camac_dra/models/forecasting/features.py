@@ -3,8 +3,6 @@
 Axes: M windows, D days, L lead times (1 to 24 hours), F features.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

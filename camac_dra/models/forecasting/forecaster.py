@@ -3,8 +3,6 @@
 Axes: n stacked forecasters, M windows, L lead times, F features, X predictors.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from itertools import pairwise
 from pathlib import Path

@@ -8,8 +8,6 @@ The bands make it approximate: a period whose cost lies within a band offers a p
 Axes: K price bands, S scenarios, T coming periods.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.models.forecasting.pool import work_to_run_now

@@ -3,8 +3,6 @@
 Axes: B environments, n agents, R resources, F observed values, P premiums.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import Any, Self
 

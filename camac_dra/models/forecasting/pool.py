@@ -7,8 +7,6 @@ excess of demand over capacity in any disjoint intervals of time, which a dynami
 Axes: T coming periods, H coming steps.
 """
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import numpy as np

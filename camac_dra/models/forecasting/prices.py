@@ -7,8 +7,6 @@ Axes: n stacked forecasters, B environments, R resources, M = B * R series, L le
 T coming periods.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -11,8 +11,6 @@ Work then waits only if it may be needed to fill a clearly cheaper step. The mar
 whole horizon, because a backlog displaces later work, up to a peak beyond its own deadline.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.utils.compilation import compiled

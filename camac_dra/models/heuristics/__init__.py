@@ -1,7 +1,5 @@
 """Heuristic baselines that learned policies are compared against."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 

@@ -5,8 +5,6 @@ The heuristic baselines use this data to tune their parameters and to initialise
 Axes: T steps, N agents, R resources, K capacity groups, P coming steps.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 
 import numpy as np

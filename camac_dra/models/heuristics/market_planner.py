@@ -6,8 +6,6 @@ Axes, always in this order: H steps ahead, T periods, B parallel environments, N
 L queue lengths (0, 1, ..., and a last entry for an overflowing queue).
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement

@@ -3,8 +3,6 @@
 Axes, always in this order: B parallel environments, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.allocation.groups import SMALLEST

@@ -4,8 +4,6 @@ Axes, always in this order: H steps ahead or T periods, B parallel environments,
 K capacity groups.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 import numpy as np

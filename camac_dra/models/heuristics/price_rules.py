@@ -4,8 +4,6 @@ Axes: T steps, B parallel environments, G grid points, N agents, C agent classes
 P steps until the deadline, W steps in the price window.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from itertools import product
 

@@ -1,7 +1,5 @@
 """Baselines that need no forecast: random, greedy, fair share, AIMD and congestion pricing."""
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement

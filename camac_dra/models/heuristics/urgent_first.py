@@ -3,8 +3,6 @@
 Axes: B parallel environments, N agents, R resources, K capacity groups, P steps until the deadline.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints

@@ -1,7 +1,5 @@
 """Multi-head attention between agents."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 

@@ -13,8 +13,6 @@ All inputs come from the agent's own `partial` observation and from moving avera
 Axes: n rows (agents across environments), R resources, P prices, L queue lengths, C columns per resource.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import Any, Self
 

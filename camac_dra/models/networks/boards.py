@@ -3,8 +3,6 @@
 Axes are those of `camac_dra.models.boards`. H is the width of the layers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from itertools import pairwise
 

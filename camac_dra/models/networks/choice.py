@@ -4,8 +4,6 @@ It therefore accepts any number of actions in any order: a policy trained with 8
 works with 100 (Zaheer et al. 2017, "Deep sets").
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import torch

@@ -1,7 +1,5 @@
 """Learned communication between agents, with attention over the received messages."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

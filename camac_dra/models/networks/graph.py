@@ -1,7 +1,5 @@
 """A graph neural network in which each agent is a node, connected to its neighbouring agents."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, cast
 

@@ -11,8 +11,6 @@ Axes: n stacked networks, R resources, C observation columns, S slack values, P 
 the slack values at which the network estimates a cost.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from itertools import pairwise
 from typing import Any, Self

@@ -5,8 +5,6 @@ into topics: for example, "cost" and "revenue" belong to the topic "money". The 
 of time in a heading, and split a heading such as ``maps GPU`` into an agent and a resource.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import unicodedata

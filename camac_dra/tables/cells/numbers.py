@@ -3,8 +3,6 @@
 Shapes: D distinct texts in a column. Texts that are not numbers become NaN.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 

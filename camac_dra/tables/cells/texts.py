@@ -5,8 +5,6 @@ Patterns must work in both Python and RE2 (PyArrow), which is slow to compile Un
 Shapes: D distinct texts, J rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -3,8 +3,6 @@
 Shapes: D distinct texts in a column. Texts that cannot be parsed become NaN.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Sequence

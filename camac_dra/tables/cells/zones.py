@@ -1,7 +1,5 @@
 """Recognize the time zone in a heading, such as "Datetime (UTC)" or "MTU (CET/CEST)"."""
 
-from __future__ import annotations
-
 import re
 from contextlib import suppress
 from datetime import UTC, timedelta, timezone, tzinfo

@@ -14,8 +14,6 @@ One name in the agent column may stand for the sum of the other agents, such as 
 removes such an agent later.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 

@@ -24,8 +24,6 @@ default is the likeliest column if the headings name different quantities, and a
 Shapes: A columns, J rows.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from itertools import permutations, product

@@ -3,8 +3,6 @@
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
@@ -71,7 +69,7 @@ def determines(one: Column, other: Column) -> bool:
 def rises(values: np.ndarray) -> bool:
     """Return whether ``values`` (J,) never decrease, and increase in more than half of the rows."""
     steps = np.diff(values[np.isfinite(values)][:SAMPLE_ROWS])
-    return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
+    return len(steps) > _FEW_ROWS and bool((steps >= 0).all() and (steps > 0).mean() > 0.5)
 
 
 def durations_vary(durations: np.ndarray | None) -> bool:
@@ -116,7 +114,7 @@ def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
     _, number = np.unique(values, return_counts=True)
     by_chance = ((number / len(values)) ** 2).sum()
     alike = (np.diff(values) == 0)[np.diff(series) == 0]
-    return len(alike) >= _MANY_ROWS - 1 and by_chance > _FEW_VALUES and alike.mean() <= by_chance / 2
+    return len(alike) >= _MANY_ROWS - 1 and bool(by_chance > _FEW_VALUES and alike.mean() <= by_chance / 2)
 
 
 def are_ranges(numbers: Column, names: Column) -> bool:
@@ -160,7 +158,7 @@ class Sample:
             begins = np.linspace(0, len(rows) - size, _WINDOWS).astype(int)
             first = np.searchsorted(ordered, ordered[begins])
             last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
-            rows = rows[np.unique(np.concatenate([*map(np.arange, first, last)]))]
+            rows = rows[np.unique(np.concatenate([*map(np.arange, first, last, strict=True)]))]
         sampled = [one for column in columns if (one := column.only(rows)).distinct]
         return cls(sampled, times[rows], None if durations is None else durations[rows], dates)
 
@@ -301,4 +299,4 @@ class Sample:
         """
         changes = np.count_nonzero(np.diff(column.codes))
         by_chance = 1 - ((np.bincount(column.codes + 1) / len(column.codes)) ** 2).sum()
-        return column.distinct < changes < 0.7 * by_chance * len(column.codes)
+        return bool(column.distinct < changes < 0.7 * by_chance * len(column.codes))

@@ -5,8 +5,6 @@ The heading gives the initial rank. The values can then rule the column out or l
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -17,8 +17,6 @@ Some tables have no column that holds the demand directly:
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 

@@ -5,8 +5,6 @@ Monthly steps are shown to the user as dates, but are numbered from 0 in the dem
 Shapes: J rows, T steps.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from enum import Enum
 

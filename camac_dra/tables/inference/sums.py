@@ -7,8 +7,6 @@ each row. For example, the parts 1000, 150 and 50 allow an error of 0.5 % of 200
 Shapes: A columns or agents, J rows.
 """
 
-from __future__ import annotations
-
 from itertools import combinations, permutations
 
 import numpy as np

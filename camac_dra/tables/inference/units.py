@@ -1,7 +1,5 @@
 """Infer each resource's unit, and whether it is reusable (GPUs) or consumable (kWh, GPU-hours, money)."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Sequence

@@ -7,8 +7,6 @@ The headings may be dates, times of day, numbered hours, months, years, or weeks
 Shapes: J rows, C time columns.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace

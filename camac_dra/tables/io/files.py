@@ -1,7 +1,5 @@
 """Read a file in any supported format into cells of text, without interpreting them."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Formats other than delimited text: Parquet, JSON, the Standard Workload Format, and aligned columns."""
 
-from __future__ import annotations
-
 import csv
 import io
 import json

@@ -1,7 +1,5 @@
 """Count GPUs in Slurm's lists of resources, whose spelling depends on the command and the version."""
 
-from __future__ import annotations
-
 import re
 
 _GPUS = re.compile(r"(?:gres[:/])?gpu(?::[^=]+?)??(?:[:=](\d+))?")

@@ -1,7 +1,5 @@
 """Find the records of a table in a parsed JSON document, however deep they are."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """Quote the users' own text in ``sacct --parsable`` output, which escapes neither "|" nor quotation marks."""
 
-from __future__ import annotations
-
 import re
 
 _FREE_TEXT = rb"JobName|\w*Comment|Constraints|Extra|SubmitLine|WorkDir"

@@ -3,8 +3,6 @@
 Shapes: O rows, D distinct dates. See `utils.timeline` for instants and clock times.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping, Sequence
 from datetime import tzinfo

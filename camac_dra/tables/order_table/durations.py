@@ -6,8 +6,6 @@ A cell's unit is the first that is stated by the cell itself, its heading, its r
 Shapes: O rows. Units are given by their length in seconds, and are NaN if unknown.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Read a data frame as an order table, by writing its values as the cells of a file."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence, Set
 from dataclasses import replace

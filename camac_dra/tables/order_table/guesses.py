@@ -3,8 +3,6 @@
 Shapes: O rows, with one machine each.
 """
 
-from __future__ import annotations
-
 import re
 
 import numpy as np

@@ -3,8 +3,6 @@
 A heading must match as a whole, apart from case, punctuation and a unit of time. Cells play no part.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, field

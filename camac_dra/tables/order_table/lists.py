@@ -3,8 +3,6 @@
 Shapes: J rows before the expansion, O after it.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Set
 from itertools import chain

@@ -1,7 +1,5 @@
 """The rules that the reader's options must meet, whatever the table holds."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from camac_dra.tables.cells.zones import parse_zone

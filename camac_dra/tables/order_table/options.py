@@ -1,7 +1,5 @@
 """The options of the reader of order tables."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import dataclass
 

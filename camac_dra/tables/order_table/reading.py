@@ -3,8 +3,6 @@
 Shapes: O rows, with one machine each.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

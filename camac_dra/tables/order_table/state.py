@@ -3,8 +3,6 @@
 Shapes: O rows of operations, with one machine each; K rows that describe a machine.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Sequence
 

@@ -3,8 +3,6 @@
 Shapes: O rows, with one machine each. A row's rank sorts it on its route, and is equal for alternatives.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict
 

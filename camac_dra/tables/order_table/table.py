@@ -3,8 +3,6 @@
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 import copy
 import re
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Parse working hours, such as "Mon-Fri 06:00-22:00, Sat 06:00-14:00", and holidays."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from contextlib import suppress

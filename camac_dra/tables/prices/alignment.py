@@ -3,8 +3,6 @@
 Shapes: T steps, R priced resources.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from datetime import UTC, tzinfo
 from zoneinfo import ZoneInfo

@@ -3,8 +3,6 @@
 Shapes: J rows, P rows with a time.
 """
 
-from __future__ import annotations
-
 from datetime import tzinfo
 
 import numpy as np

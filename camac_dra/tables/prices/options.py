@@ -1,7 +1,5 @@
 """The user's options for reading a price table."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import dataclass
 

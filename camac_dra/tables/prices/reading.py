@@ -1,7 +1,5 @@
 """Read a table of prices over time, such as a tariff, spot prices or carbon intensities."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from contextlib import nullcontext, suppress

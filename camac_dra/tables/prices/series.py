@@ -3,8 +3,6 @@
 Shapes: P prices in a series, T intervals.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, tzinfo

@@ -3,8 +3,6 @@
 Shapes: J rows, P rows with a time.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

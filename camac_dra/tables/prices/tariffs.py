@@ -3,8 +3,6 @@
 Shapes: J rows, D distinct cells in a column, P prices in a cycle.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 Times are seconds since 1970. As in `datetime`, the zone None is this machine's.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta, tzinfo
@@ -27,7 +25,7 @@ def check_zone(name: str) -> None:
     """Raise `ConfigurationError` unless ``name`` is a zone of the IANA database."""
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         hint = did_you_mean(name, sorted(available_timezones()))
         raise ConfigurationError(
             f"--timezone: must be a time zone such as Europe/Berlin or UTC, got {name!r}.{hint}"

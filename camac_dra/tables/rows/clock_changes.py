@@ -6,8 +6,6 @@ to the mean of the hours before and after it. Timestamps may mark either the sta
 Shapes: J rows, T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from datetime import datetime, time
 from functools import cache

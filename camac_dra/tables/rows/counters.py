@@ -3,8 +3,6 @@
 Shapes: J rows.
 """
 
-from __future__ import annotations
-
 import numpy as np
 import pandas as pd
 

@@ -3,8 +3,6 @@
 Shapes: J jobs or rows, A amount columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 

@@ -12,8 +12,6 @@ Any other empty cell is a missing reading. It is interpolated from the same time
 Shapes: T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.tables.cells.timestamps import DAY

@@ -3,8 +3,6 @@
 Shapes: J rows, A amount columns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
@@ -61,7 +59,8 @@ class Rows:
     @property
     def written_on_change(self) -> bool:
         """Whether the table records only changes, leaving a cell empty if its amount is unchanged."""
-        return self.amounts.shape[1] > _FEW_SIZES and np.isfinite(self.amounts).mean() < 1 - _CHANGE_LOG_SHARE
+        filled = float(np.isfinite(self.amounts).mean())
+        return self.amounts.shape[1] > _FEW_SIZES and filled < 1 - _CHANGE_LOG_SHARE
 
     def only(self, mask: np.ndarray) -> Rows:
         """Return the rows selected by a mask (J,), without copying if it selects all of them."""

@@ -12,8 +12,6 @@ reward then equals the gain of the whole team.
 Axes: T steps, B environments, N agents.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import replace

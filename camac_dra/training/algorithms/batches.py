@@ -4,8 +4,6 @@ A batch holds either rows (rows, ...) or, for a recurrent network, S sequences o
 batch of sequences also has the columns ``memory`` (S, M) and ``active`` (S, T).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 import torch

@@ -3,8 +3,6 @@
 The code shared with SAC is in ``replay_learner.py``.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Mapping

@@ -7,8 +7,6 @@ suits small networks, and problems in which an action pays off much later, such 
 Axes: M population members, D weights of a policy.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 

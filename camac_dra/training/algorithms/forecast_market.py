@@ -1,7 +1,5 @@
 """Trains agents that bid from forecasts, by supervised regression on the prices and arrivals they observe."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

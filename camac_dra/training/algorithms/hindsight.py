@@ -13,8 +13,6 @@ Axes: n networks, Q price sequences per network, T steps, C observation columns,
 which a network estimates the cost).
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -6,8 +6,6 @@ algorithms have a row in ``utils/schema/algorithms.py``, and ``model.type`` name
 path. The fragments come from ``training/rollout/``.
 """
 
-from __future__ import annotations
-
 import warnings
 from abc import ABC, abstractmethod
 from collections import deque
@@ -16,7 +14,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from functools import reduce
 from pkgutil import resolve_name
-from typing import Any, ClassVar, Generic, Literal, TypeVar
+from typing import Any, ClassVar, Literal
 
 import numpy as np
 import torch
@@ -41,7 +39,6 @@ from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, bidding_spec, spe
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
-PolicyT = TypeVar("PolicyT", bound=Actor)
 
 RETURN_WINDOW = 20  # iterations of returns that the return scaler averages over
 TINY_REWARD = 0.1  # smaller rewards would be drowned out by the outputs of an untrained critic
@@ -117,7 +114,7 @@ def moved_steps(held_steps: int) -> list[int]:
     return [*range(held_steps + 1), -1]
 
 
-class Learner(ABC, Generic[PolicyT]):
+class Learner[PolicyT: Actor](ABC):
     """Trains policies on fragments of experience, with one optimiser per policy.
 
     A non-finite loss or gradient raises ``TrainingDivergedError`` before the optimiser step.
@@ -258,7 +255,7 @@ class Learner(ABC, Generic[PolicyT]):
         """Split a policy into groups of parameters, so that each group's gradient is clipped separately."""
         return (policy,)
 
-    def after_step(self) -> None:
+    def after_step(self) -> None:  # noqa: B027 (optional)
         """Do extra work after each minibatch, once every policy has taken its optimiser step.
 
         Subclasses may override this hook. By default, it does nothing.
@@ -520,7 +517,7 @@ class Learner(ABC, Generic[PolicyT]):
         """Return the replay data to save in a checkpoint, or None if there is none to save."""
         return None
 
-    def set_memory(self, memory: dict[str, Any] | None) -> None:
+    def set_memory(self, memory: dict[str, Any] | None) -> None:  # noqa: B027 (optional)
         """Restore replay data from `get_memory`. Raises ``CheckpointError`` if it is incompatible."""
 
     def lost_on_resume(self) -> str | None:

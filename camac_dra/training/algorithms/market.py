@@ -13,8 +13,6 @@ with slightly longer queues.
 Axes: T steps, B environments, n agents of a policy, R resources, L queue lengths.
 """
 
-from __future__ import annotations
-
 import copy
 import math
 from collections.abc import Iterator, Mapping

@@ -1,7 +1,5 @@
 """An optimiser with gradient clipping and divergence checks, and hyperparameter schedules."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from itertools import chain

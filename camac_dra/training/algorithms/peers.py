@@ -5,8 +5,6 @@
 Axes: W workers, K replicas. Replicas are the workers that train copies of the same policy.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -7,8 +7,6 @@ With ``factored_credit``, each component of an action gets its own reward. The a
 advantages and log-probabilities then have an extra last axis for the components.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -212,7 +210,7 @@ class PPO(Learner[ActorCritic]):
                 with suppress(TrainingDivergedError), torch.no_grad():  # the loop below names the policy
                     parts = self._targets(self._stack(names), agents, fragments)
                     counts = [[int(f.active[:, :, members[n]].sum()) for n in names] for f in fragments]
-                    by_policy = zip(*map(split_batch, parts, counts), strict=True)
+                    by_policy = zip(*map(split_batch, parts, counts, strict=True), strict=True)
                     rows.update(zip(names, map(concatenate, by_policy), strict=True))
         for name in self.policies:
             if name not in rows:

@@ -1,7 +1,5 @@
 """QMIX (Rashid et al. 2018): the team's Q-value is a monotonic, state-dependent mix of the agents'."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict

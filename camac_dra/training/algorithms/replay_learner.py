@@ -1,11 +1,9 @@
 """The base class of the off-policy algorithms: replay buffers and target networks."""
 
-from __future__ import annotations
-
 import math
 from abc import abstractmethod
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import numpy as np
 import torch
@@ -37,10 +35,8 @@ MIN_FRAGMENT_LENGTH = 10
 MAX_SAVED_BYTES = 2**28  # of the replay buffers in a checkpoint, without ``checkpoint_replay``
 SOFT_UPDATE_RATE = 0.01  # Polyak rate of a target network that moves at every update
 
-ValueT = TypeVar("ValueT", bound=nn.Module)
 
-
-class ReplayNetworks(Actor, Generic[ValueT]):
+class ReplayNetworks[ValueT: nn.Module](Actor):
     """An `Actor` with an online value network and its target network.
 
     Attributes:
@@ -59,10 +55,7 @@ class ReplayNetworks(Actor, Generic[ValueT]):
         return self.valued
 
 
-NetworksT = TypeVar("NetworksT", bound=ReplayNetworks[Any])
-
-
-class ReplayLearner(Learner[NetworksT]):
+class ReplayLearner[NetworksT: ReplayNetworks[Any]](Learner[NetworksT]):
     """Stores sampled transitions in replay buffers, and trains on random minibatches from them.
 
     Each policy has its own buffer in ``buffers``. A buffer has one row for each step in which one of the

@@ -3,8 +3,6 @@
 The code shared with DQN is in ``replay_learner.py``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping, Sequence
 from typing import Any

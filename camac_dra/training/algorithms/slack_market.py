@@ -6,8 +6,6 @@ computed in hindsight, from the prices in finished episodes.
 Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequences.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator
 

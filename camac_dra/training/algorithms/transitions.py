@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents of which m belong to one policy, D finished episodes.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -4,8 +4,6 @@ Torch's optimiser classes import its compiler on first use, which takes seconds 
 functions behind them do not. A parameter's state has the same entries as in those classes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any

@@ -1,7 +1,5 @@
 """Value-decomposition networks (Sunehag et al. 2018): the team's Q-value is the sum of the agents'."""
 
-from __future__ import annotations
-
 import torch
 from torch.nn import functional
 

@@ -1,7 +1,5 @@
 """Trains and evaluates directly on the user's environment object when it cannot be vectorised."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from contextlib import contextmanager

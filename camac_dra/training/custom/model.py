@@ -1,7 +1,5 @@
 """Builds the configuration and the trainable networks that `Trainer` needs for a user's model."""
 
-from __future__ import annotations
-
 import copy
 import inspect
 from collections.abc import Iterable, Mapping

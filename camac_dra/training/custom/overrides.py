@@ -1,7 +1,5 @@
 """Detects overridden methods on the objects passed to a `Trainer`, so no override is silently ignored."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

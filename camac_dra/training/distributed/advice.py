@@ -1,7 +1,5 @@
 """Advice for a run whose workers spend much of their time on exchanges."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from camac_dra.training.algorithms.learner import Learner

@@ -7,8 +7,6 @@ Members sign their greetings with the group's secret; nothing is encrypted. A me
 sampling and learning, and only on the address of its Ray node, which is loopback for a local Ray instance.
 """
 
-from __future__ import annotations
-
 import hmac
 import ipaddress
 import os

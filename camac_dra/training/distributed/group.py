@@ -4,8 +4,6 @@ Torch's default process group is left to the user's code, so a group that has lo
 without affecting that code.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import secrets

@@ -1,7 +1,5 @@
 """The three ways in which workers share learning: by scores, by gradients, or by policy."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The Ray actor that samples from its share of the environments, and learns together with its peers."""
 
-from __future__ import annotations
-
 import logging
 import time
 import zlib

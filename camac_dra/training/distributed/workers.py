@@ -4,8 +4,6 @@ An iteration has two rounds of calls. First the workers sample. Then those that 
 learn. The main process adopts the result only if every member finishes; otherwise the iteration is repeated.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence

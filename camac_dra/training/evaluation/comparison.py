@@ -1,7 +1,5 @@
 """Validation during training, and the final comparison with the baselines, for any kind of problem."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The number of episodes behind each point of TensorBoard's overview curves."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from camac_dra.training.evaluation.episodes import validation_episodes

@@ -1,7 +1,5 @@
 """The choice of a run's TensorBoard curves, and their tags."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import Any

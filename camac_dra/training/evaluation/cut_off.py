@@ -1,7 +1,5 @@
 """Reports of episodes that ``environment.max_episode_length`` has ended too early."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 

@@ -6,8 +6,6 @@ seed, unless nothing in them is random. For third-party environments, see `repea
 Axes: E test episodes, B episodes of a batch, J records.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import dataclass, fields, is_dataclass, replace

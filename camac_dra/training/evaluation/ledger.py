@@ -12,8 +12,6 @@ prices changes no difference between two policies.
 Axes: T steps, E episodes, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, timedelta

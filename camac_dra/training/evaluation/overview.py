@@ -4,8 +4,6 @@ The rival is logged as a separate run under the same tags as the training run, s
 runs in the same chart.
 """
 
-from __future__ import annotations
-
 import shutil
 from collections.abc import Sequence
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """The HTML report of a comparison: the result's own finding, and the parts that all reports share."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """The common interface of comparison results, for the allocation problem and third-party environments."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any
 

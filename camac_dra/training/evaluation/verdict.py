@@ -3,8 +3,6 @@
 The terminal, the report, TensorBoard and ``comparison.json`` all show the same `Verdict`.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Literal, Self

@@ -1,7 +1,5 @@
 """The ablation of talking agents in which all messages are dropped."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import numpy as np

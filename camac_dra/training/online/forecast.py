@@ -1,7 +1,5 @@
 """Online learning for agents that bid from forecasts."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Callable
 

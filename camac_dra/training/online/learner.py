@@ -1,19 +1,17 @@
 """The base class of online learners. Axes: n agents, F observed values, P premiums, R resources."""
 
-from __future__ import annotations
-
 import copy
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Generic, Self
+from typing import Self
 
 import numpy as np
 import torch
 from numpy.typing import ArrayLike
+from torch import nn
 
 from camac_dra.models.deciding import Decider, SilentDecider
-from camac_dra.models.layers import Network
 from camac_dra.models.stacking import stack_networks
 
 LearnerState = dict[str, np.ndarray]
@@ -52,7 +50,7 @@ class Update:
         return update
 
 
-class AgentLearner(ABC, Generic[Network]):
+class AgentLearner[Network: nn.Module](ABC):
     """Lets each of n agents act with its own network, and keep training it.
 
     The networks are batched only for speed, which does not affect what an agent learns. `update` may run in
@@ -95,7 +93,7 @@ class AgentLearner(ABC, Generic[Network]):
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
         """Train on recent observations. ``pause`` is called between the parts of the work, and may block."""
 
-    def mark_gap(self) -> None:
+    def mark_gap(self) -> None:  # noqa: B027 (optional)
         """Note that steps were missed, which matters only to a learner that keeps its own history."""
 
     @property
@@ -127,7 +125,7 @@ class AgentLearner(ABC, Generic[Network]):
         return self.acting.state_dict(prefix="acting.")
 
 
-def select_rows(network: Network, rows: np.ndarray) -> Network:
+def select_rows[Network: nn.Module](network: Network, rows: np.ndarray) -> Network:
     """Return a copy of a stacked network that has only the agents in ``rows``, a mask or indices."""
     selected = copy.deepcopy(network)
     for tensor in selected.state_dict(keep_vars=True).values():
@@ -135,7 +133,7 @@ def select_rows(network: Network, rows: np.ndarray) -> Network:
     return selected
 
 
-def assign_rows(network: Network, rows: np.ndarray, source: Network) -> None:
+def assign_rows[Network: nn.Module](network: Network, rows: np.ndarray, source: Network) -> None:
     """Overwrite the agents in ``rows`` with those of ``source``, which may also hold one for all of them."""
     for tensor, values in zip(network.state_dict().values(), source.state_dict().values(), strict=True):
         tensor[rows] = values

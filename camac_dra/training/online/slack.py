@@ -14,8 +14,6 @@ Axes: n agents, R resources, T steps of history, C observation columns, K knots 
 network predicts the cost of waiting).
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import math

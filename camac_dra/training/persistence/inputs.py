@@ -1,7 +1,5 @@
 """Detects changes to the code and the files that a stored run depends on."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -7,8 +7,6 @@ Only one process may write to a stored run, but object stores have no locks. The
 claims the run by creating a lease file in the store. It updates that file regularly to show that it is alive.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging
@@ -23,7 +21,6 @@ from concurrent.futures import Future, wait
 from contextlib import closing, contextmanager, nullcontext, suppress
 from datetime import datetime
 from pathlib import Path, PurePosixPath
-from typing import TypeVar
 
 from camac_dra.models.checkpoints import FOLDER, MANIFEST
 from camac_dra.training.persistence.run_directory import (
@@ -37,8 +34,6 @@ from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError, first_line
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
 from camac_dra.utils.threads import in_thread
-
-Result = TypeVar("Result")
 
 LEASE = ".lease"
 RENEW_SECONDS = 2.0  # interval between lease renewals
@@ -318,7 +313,7 @@ def _is_intact(checkpoint: str, files: dict[str, bytes]) -> bool:
         return all(
             hashlib.sha256(files[f"{checkpoint}/{name}"]).hexdigest() == listed[name] for name in listed
         )
-    except (LookupError, TypeError, ValueError):
+    except LookupError, TypeError, ValueError:
         return False
 
 
@@ -371,12 +366,12 @@ def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> I
         stopped.set()
 
 
-def _with_timeout(seconds: float, work: Callable[[], Result]) -> Result:
+def _with_timeout[Result](seconds: float, work: Callable[[], Result]) -> Result:
     """Return the result of ``work``, or raise `TimeoutError` and leave it running in its thread."""
     return _result(in_thread(work), seconds)
 
 
-def _result(future: Future[Result], seconds: float) -> Result:
+def _result[Result](future: Future[Result], seconds: float) -> Result:
     try:
         return future.result(seconds)
     except TimeoutError:

@@ -1,7 +1,5 @@
 """The default folders for the results of ``evaluate`` and ``deploy``."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import datetime

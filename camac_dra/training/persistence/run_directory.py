@@ -1,7 +1,5 @@
 """The run directory: configuration, metrics, and the latest and best checkpoints."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -196,7 +194,7 @@ class RunDirectory:
         """Return the content of ``metrics.json``, or an empty dict if it is missing or damaged."""
         try:
             return {**json.loads((self.path / METRICS).read_bytes())}
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return {}
 
     def add_provenance(self, record: dict[str, Any]) -> None:
@@ -224,7 +222,7 @@ def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
     """
     try:
         return [*json.loads(provenance)["sessions"]]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return []
 
 

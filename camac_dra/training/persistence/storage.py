@@ -1,7 +1,5 @@
 """The ``--storage`` option: a fixed location for a run, so that repeating the command resumes the run."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Iterator, Mapping
@@ -105,7 +103,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
     try:
         with closing(Store(location)) as store:
             sessions = parse_sessions(store.read(f"{name}/{PROVENANCE}") or b"")
-    except (OSError, ValueError):  # reported when the run's folder is opened
+    except OSError, ValueError:  # reported when the run's folder is opened
         return config
     if not sessions or "version" in sessions[0]:
         return config

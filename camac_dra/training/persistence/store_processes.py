@@ -7,8 +7,6 @@ even exit normally while the call is pending, for two reasons:
 - PyArrow's thread pool waits for pending uploads and listings.
 """
 
-from __future__ import annotations
-
 import threading
 from typing import Any
 

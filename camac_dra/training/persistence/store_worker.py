@@ -3,8 +3,6 @@
 This module avoids importing ``camac_dra``, because that import would triple a worker's start-up time.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Callable
 from contextlib import suppress

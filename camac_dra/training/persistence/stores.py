@@ -1,7 +1,5 @@
 """Remote folders on S3, Google Cloud Storage, or any other file system that PyArrow supports."""
 
-from __future__ import annotations
-
 import os
 import re
 import sys

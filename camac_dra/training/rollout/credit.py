@@ -5,8 +5,6 @@ A trajectory is an agent's actions from its arrival to its termination, its trun
 Axes: T steps, B environments, N agents, H steps added in front for held actions.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any

@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents, R stored rows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The interface through which an algorithm samples and learns, and its implementation in one process."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 

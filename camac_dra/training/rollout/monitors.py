@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -179,7 +177,7 @@ class RewardClipper:
         if peak <= OUTLIER_FACTOR * self.largest:
             self.largest = max(self.largest, peak)
             return []
-        step, env, agent, *component = np.unravel_index(sizes.argmax(), sizes.shape)
+        step, env, agent, *component = map(int, np.unravel_index(sizes.argmax(), sizes.shape))
         is_shared = len(agent_ids) > 1 and (sizes[step, env] == peak).all()
         recipient = "every agent" if is_shared else repr(agent_ids[agent])
         event = (

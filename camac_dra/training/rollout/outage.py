@@ -1,7 +1,5 @@
 """A timeout that ends a run if all its workers stay unresponsive for too long."""
 
-from __future__ import annotations
-
 import time
 
 from camac_dra.utils.errors import ClusterError

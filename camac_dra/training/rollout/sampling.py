@@ -3,8 +3,6 @@
 Axes: T steps, B environments, N agents, D finished episodes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Sequence
@@ -218,7 +216,7 @@ def _assign_rewards(
     columns = {name: column for name, column in columns.items() if column is not None}
     paid = Outcomes(fragment.rewards, fragment.terminated, fragment.active, fragment.done, fragment.truncated)
     decisions, outcomes = credit.assign(columns, paid, fragment.present)
-    changes = vars(outcomes) | decisions
+    changes: dict[str, Any] = vars(outcomes) | decisions
     if "memory" in changes:
         first = outcomes.active[: outcomes.held_steps + 1].argmax(0)  # (B, N)
         changes["memory"] = np.take_along_axis(changes["memory"], first[None, :, :, None], axis=0)[0]

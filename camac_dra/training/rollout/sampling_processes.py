@@ -1,7 +1,5 @@
 """Env runners in separate processes, which sample while the main process learns."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Iterator
 from operator import attrgetter

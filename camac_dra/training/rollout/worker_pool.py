@@ -1,7 +1,5 @@
 """A pool of Ray actors that are spread over the nodes, and replaced when they are lost."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

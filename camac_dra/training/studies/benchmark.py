@@ -9,8 +9,6 @@
 Runs that have a result.json are skipped, and an interrupted run resumes from its latest checkpoint.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -17,8 +17,6 @@ actions score 0. A score of 1 is defined by the first of these that applies:
     DIR/report.html        the same results as a page
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass

@@ -7,8 +7,6 @@ Each trial is an ordinary training run. A search writes these files to its folde
     DIR/search.json       the search's settings, space and number of samples
 """
 
-from __future__ import annotations
-
 import itertools
 import json
 import math
@@ -18,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any
 
 import pandas as pd
 from ray import tune
@@ -62,7 +60,7 @@ TIME = "env_steps"
 REDUCTION = 3  # ASHA promotes one in this many trials at each rung (Li et al. 2020)
 FIRST_RUNG = 8  # the first trials are stopped after 1/8 of the training steps
 
-Outcomes: TypeAlias = dict[str, Exception | None]
+type Outcomes = dict[str, Exception | None]
 """Each ended trial's error or None, by the name of its Tune folder, which contains the trial's name."""
 
 
@@ -242,7 +240,7 @@ class Search:
         settings = {name: config.value_at(name) for name in self._space}
         try:
             metrics = json.loads((path / METRICS).read_text(encoding="utf-8"))
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return Trial(path.name, None, 0, _failed(error) or "not begun", settings)
         evaluations = [evaluation for evaluation in metrics["evaluations"] if evaluation[TIME]]
         task = task_for(config, probe=False)
@@ -287,7 +285,7 @@ RANGES: dict[str, Callable[[Any, Any], Any]] = {
 }
 LISTS: dict[str, Callable[[list[Any]], Any]] = {"choice": tune.choice, "grid": tune.grid_search}
 KINDS = (*RANGES, *LISTS)
-Space: TypeAlias = Mapping[str, Mapping[str, list[Any]]]
+type Space = Mapping[str, Mapping[str, list[Any]]]
 """The settings to vary, by dotted path; each maps one of ``KINDS`` to its values."""
 _RESERVED_SETTINGS = ("training.name", "training.output_dir", "training.num_episodes", "training.time_limit")
 MAX_COMBINATIONS = 64  # validated before the first trial starts

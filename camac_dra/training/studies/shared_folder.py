@@ -1,7 +1,5 @@
 """Gives the trials of a study access to run folders that are stored on another node of the cluster."""
 
-from __future__ import annotations
-
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager

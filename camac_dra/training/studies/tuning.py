@@ -1,7 +1,5 @@
 """Ray Tune helpers shared by benchmarks and searches."""
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ either from a busy actor, because it queues behind the actor's work. The watch t
 gRPC server, which answers whatever the actor's Python code is doing. Killing an actor ends all waits for it.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import socket

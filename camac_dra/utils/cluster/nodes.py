@@ -1,7 +1,5 @@
 """Preflight checks of a cluster's package versions, files and free resources."""
 
-from __future__ import annotations
-
 import importlib.metadata
 import logging
 import math

@@ -1,7 +1,5 @@
 """Temporary copies of a run's files, which Ray's runtime environment uploads."""
 
-from __future__ import annotations
-
 import glob
 import os
 import pickle

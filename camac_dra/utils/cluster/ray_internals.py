@@ -5,8 +5,6 @@ Importing this module neither imports nor changes Ray. Only `call_before_disconn
 in ``tests/test_ray_internals.py``.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import subprocess

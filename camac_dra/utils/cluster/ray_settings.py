@@ -4,8 +4,6 @@ No other module starts Ray. A local Ray instance listens only on the loopback in
 authentication token.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import secrets

@@ -1,7 +1,5 @@
 """The time that a worker process spends on sampling, learning and evaluation, rather than on waiting."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import NamedTuple

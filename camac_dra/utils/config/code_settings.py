@@ -1,7 +1,5 @@
 """Finds the code that a configuration names, and decides which of a stored run's code is trusted."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Read configuration files in YAML (version 1.2) or JSON, rejecting duplicate keys."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Mapping

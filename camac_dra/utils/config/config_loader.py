@@ -1,7 +1,5 @@
 """Load, merge, override and save configurations, as plain dicts or as a typed `Config`."""
 
-from __future__ import annotations
-
 import copy
 import os
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """The dict that ``ConfigLoader.load_config`` returns, which keeps derived settings up to date."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The number of agents in a problem, and the sizes of their observations and actions."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import dataclass, replace

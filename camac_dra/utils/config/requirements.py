@@ -5,8 +5,6 @@ accurate to a factor of two or three. That accuracy is sufficient to distinguish
 configuration from one that contains a mistake.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence, Sized
 from dataclasses import dataclass, replace

@@ -5,8 +5,6 @@ location of the value. For example:
 ``environment.num_agents: must be a whole number of at least 1, got -3 (line 4)``.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re
@@ -14,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from pydantic import ValidationError
@@ -37,7 +35,6 @@ from camac_dra.utils.schema.catalog import (
 
 logger = logging.getLogger(__name__)
 
-_Section = TypeVar("_Section", bound=Section)
 _TAG = re.compile(r"[\[(]")  # occurs in pydantic's tags for union members that have no simple name
 # The settings whose values reach users' code as they are.
 ARGUMENTS = (
@@ -113,9 +110,9 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
     return config, ignored
 
 
-def checked(
-    kind: type[_Section], options: Mapping[str, Any], path: str, origin: Origin | None = None
-) -> _Section:
+def checked[AnySection: Section](
+    kind: type[AnySection], options: Mapping[str, Any], path: str, origin: Origin | None = None
+) -> AnySection:
     """Validate the settings in ``options`` against the pydantic class ``kind``, and return an instance of it.
 
     Use this for groups of settings that `Config` does not validate, such as a file's ``about`` section.

@@ -3,8 +3,6 @@
 Progress and status messages go to standard error, so that standard output contains only results.
 """
 
-from __future__ import annotations
-
 import contextlib
 import io
 import os

@@ -271,7 +271,7 @@ def _as_trajectory_array(name: str, values: Any) -> np.ndarray:
     """Validate a trajectory and return it as an array of shape (steps, dimensions)."""
     try:
         array = np.asarray(values, np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise ConfigurationError(
             f"plot: {name} must be a rectangular array of numbers, got {values!r:.80}"
         ) from None

@@ -7,8 +7,6 @@ Source: Agarwal et al., "Deep Reinforcement Learning at the Edge of the Statisti
 Arrays have runs (seeds) first and tasks (problems, episodes) second: (runs, tasks).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ This module defines the root `Config` and the ``coordination`` section. The othe
 submodules.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any, Literal
 

@@ -3,8 +3,6 @@
 To add an algorithm, write its `Learner` and add a row to ``ALGORITHM_SPECS``.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass, field

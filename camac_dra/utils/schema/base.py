@@ -1,7 +1,5 @@
 """The base class, field types and helpers shared by all configuration sections."""
 
-from __future__ import annotations
-
 import logging
 import math
 import os

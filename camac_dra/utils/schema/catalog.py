@@ -3,8 +3,6 @@
 The metadata is read from the JSON schema that pydantic generates, so it always matches the validation rules.
 """
 
-from __future__ import annotations
-
 import difflib
 from collections.abc import Iterator
 from functools import cache

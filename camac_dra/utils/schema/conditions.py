@@ -3,8 +3,6 @@
 Each field declares its conditions by passing them to `setting`.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Sequence
 from enum import Enum

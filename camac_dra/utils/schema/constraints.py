@@ -1,7 +1,5 @@
 """The ``environment.constraints`` section: capacity groups and per-agent limits."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from pydantic import Field

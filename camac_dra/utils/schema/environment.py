@@ -1,7 +1,5 @@
 """The ``environment`` section: the agents, resources, limits and reward of the decision problem."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterable, Iterator
 from typing import Annotated, Any, Literal, get_args

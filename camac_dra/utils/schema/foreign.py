@@ -1,7 +1,5 @@
 """The settings of the ``environment`` section that select a third-party environment."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal, Self

@@ -1,7 +1,5 @@
 """The ``model`` section: the network type and its hyperparameters."""
 
-from __future__ import annotations
-
 import re
 from collections import ChainMap
 from collections.abc import Iterator, Mapping

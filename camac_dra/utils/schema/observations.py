@@ -1,7 +1,5 @@
 """The observation types of work with deadlines, as one row of plain data each."""
 
-from __future__ import annotations
-
 from dataclasses import KW_ONLY, dataclass
 
 

@@ -3,8 +3,6 @@
 They keep the arguments of users' code as they were given. Reading them imports nothing and runs no code.
 """
 
-from __future__ import annotations
-
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Iterable

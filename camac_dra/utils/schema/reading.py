@@ -1,7 +1,5 @@
 """Parse command-line values according to the type of their setting."""
 
-from __future__ import annotations
-
 import re
 from functools import cache
 from typing import Any

@@ -1,7 +1,5 @@
 """The forms of a conflict resolver, and their conversion to a value of ``environment.mechanism``."""
 
-from __future__ import annotations
-
 import pickle
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence

@@ -5,8 +5,6 @@ requests are limited to a few fair shares. On recorded data, they would drop dem
 serves. Runs store every setting, so a change here does not affect them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any

@@ -1,7 +1,5 @@
 """The communication graph: ``environment.topology`` and its options."""
 
-from __future__ import annotations
-
 from typing import Annotated, Any, Literal
 
 from pydantic import BeforeValidator, Field

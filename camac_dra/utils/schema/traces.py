@@ -1,13 +1,11 @@
 """Settings of the environment's dynamics: synthetic demand, replayed traces, and jobs with deadlines."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pydantic import AfterValidator, BeforeValidator, Field
@@ -33,7 +31,6 @@ ALWAYS = "always"  # the value of ``price_published`` for a repeating tariff
 DAY_AHEAD = "13:00"  # a typical ``price_published`` for a day-ahead market
 
 Order = Literal["random", "sequential"]
-_Traced = TypeVar("_Traced", "ReplayConfig", "SessionsConfig")
 Stay = Annotated[float, Field(gt=0, le=1)]
 
 
@@ -47,7 +44,7 @@ def _check_day(text: str) -> str:
 def _check_timezone(name: str) -> str:
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError(f"must be a time zone such as Europe/Berlin or UTC, got {name!r}") from None
     return name
 
@@ -498,7 +495,9 @@ class DynamicsConfig(Section):
         return {name: value for name, value in self.options.items() if name != "evaluation"}
 
 
-def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
+def _held_out[Traced: ("ReplayConfig", "SessionsConfig")](
+    training: Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None
+) -> Traced:
     """Return the ``training`` settings of a replay or sessions scenario, overridden by ``evaluation``.
 
     A field that is None in ``evaluation`` normally keeps its training value. The exceptions are ``start`` and

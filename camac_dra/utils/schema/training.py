@@ -1,7 +1,5 @@
 """The ``training`` section: sampling, optimisation, evaluation, checkpoints."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Annotated, Literal
 

@@ -4,8 +4,6 @@ PyYAML follows YAML 1.1, in which ``1e-3`` is a string, ``no`` is false, ``010``
 is a date. In this module, ``1e-3`` is a number, ``010`` is ten, and ``no`` and ``2019-05-01`` are strings.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Iterator
 from typing import Any
@@ -37,7 +35,7 @@ _RESOLVERS = (
 class _Loader(yaml.SafeLoader):
     """A loader that resolves scalars as YAML 1.2 does and rejects duplicate keys."""
 
-    yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
+    yaml_implicit_resolvers: dict[Any, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
         """Construct the value of a YAML node.

@@ -4,8 +4,6 @@ Only ambiguous numbers, such as 1.125 and 1,125, depend on the choice. All reade
 numeric column and pass them to `DecimalRule`.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Read a table into a pandas ``DataFrame``, with the same dtypes as ``pandas.read_csv`` would infer."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

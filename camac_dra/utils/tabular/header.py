@@ -3,8 +3,6 @@
 For a plain CSV file, detection from the layout gives the same header as ``pandas.read_csv``.
 """
 
-from __future__ import annotations
-
 import re
 import unicodedata
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Detect the layout of delimited text: its separator and its header line."""
 
-from __future__ import annotations
-
 import csv
 import io
 import re

@@ -1,7 +1,5 @@
 """Size limits for tables."""
 
-from __future__ import annotations
-
 from camac_dra.utils.errors import TraceError
 
 MAX_BYTES = 2**28  # of a file, unpacked; about ten million rows

@@ -1,7 +1,5 @@
 """Decode a table file to UTF-8 in chunks, so that a large file need not fit in memory."""
 
-from __future__ import annotations
-
 import codecs
 import errno
 import gzip

@@ -4,8 +4,6 @@ The python-calamine library reads the cell values, without running any formula o
 whole sheet in memory, so the workbook's size is checked first.
 """
 
-from __future__ import annotations
-
 import csv
 import io
 import re
@@ -117,7 +115,7 @@ def _open_workbook(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWo
         if raw[:4] == _ZIP:
             _check_archive(name, raw, max_bytes)
         yield CalamineWorkbook.from_filelike(io.BytesIO(raw))
-    except (TraceError, KeyboardInterrupt, SystemExit):
+    except TraceError, KeyboardInterrupt, SystemExit:
         raise
     except BaseException as error:  # a Rust panic does not derive from Exception
         read_errors = (

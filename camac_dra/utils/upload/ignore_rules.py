@@ -4,8 +4,6 @@ Git reads no ``.rayignore``, follows no link and needs a repository. So it is as
 repository that mirrors the user's folders, each with all of its rules in one ``.gitignore``.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Where the driver's files are in a worker's working directory."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 

@@ -1,7 +1,5 @@
 """A worker's view of the driver's files. In any other process, paths stay as they are."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import socket

@@ -1,7 +1,5 @@
 """The driver's record of an upload, by which a worker finds or checks the files that the settings name."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import time

@@ -1,7 +1,5 @@
 """Find the files and folders that settings name, and decide where a worker reads each."""
 
-from __future__ import annotations
-
 import glob
 import hashlib
 import os

@@ -1,7 +1,5 @@
 """Choose the files of the user's folders that are uploaded."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The texts in nested settings that may be paths."""
 
-from __future__ import annotations
-
 import copy
 import os
 import re

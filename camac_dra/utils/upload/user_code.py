@@ -1,7 +1,5 @@
 """Find the user's own modules, as opposed to installed libraries and this package."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

@@ -7,8 +7,6 @@ which checks this simulator against the published one. The metric is the share o
 pods' total request reaches the cluster's capacity.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -3,8 +3,6 @@
 Run it with ``python experiments/benchmarks/scenarios/default.py``; ``--help`` lists the options.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

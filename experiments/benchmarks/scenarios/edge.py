@@ -5,8 +5,6 @@ trains on 208 users and 32 servers, and its best checkpoint is also evaluated at
 and 125 servers. ``--sites`` and ``--users`` add the original map of Melbourne; see docs/scenarios/edge.md.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

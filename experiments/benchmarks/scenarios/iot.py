@@ -6,8 +6,6 @@ channels, beside one that trained there with ``--size full``.
 ``--links`` adds a full-size evaluation on a trace of delivery ratios; see docs/scenarios/iot.md.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ seed trains on 15 random orders and 10 machines. Its best checkpoint is also eva
 instances la21 to la40 (``--size full``).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -5,8 +5,6 @@ seed's best checkpoint is also evaluated at the site as it was built (``--size f
 are relative to least laxity, which charges as early as possible.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -4,8 +4,6 @@ Run it with ``python experiments/benchmarks/scenarios/supply_chain.py``; ``--hel
 seed trains with lost sales, and its best checkpoint is also evaluated with a backlog.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests of the GPU carbon scenario: held-out days are disjoint from training, and data match the files."""
 
-from __future__ import annotations
-
 import numpy as np
 import pytest
 

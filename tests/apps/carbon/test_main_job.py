@@ -1,7 +1,5 @@
 """The command without arguments: plan, train, deploy on Ray with learning, and compare."""
 
-from __future__ import annotations
-
 import html
 import json
 import re

@@ -1,7 +1,5 @@
 """A scheduler in memory, and prices for which jobs wait."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """Jobs on a real control plane. These helpers stand in for their users, and for the missing kubelet."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """One interface to the users of a real Slurm and of a real Kubernetes, and a virtual clock for both."""
 
-from __future__ import annotations
-
 import math
 import time
 import uuid

@@ -1,7 +1,5 @@
 """Which jobs a deployment counts, and in which unit."""
 
-from __future__ import annotations
-
 import math
 import time
 from contextlib import closing, nullcontext

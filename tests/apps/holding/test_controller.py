@@ -1,7 +1,5 @@
 """Polls of a fake scheduler on a virtual clock, and the saving that they add up to."""
 
-from __future__ import annotations
-
 import math
 from unittest.mock import Mock
 

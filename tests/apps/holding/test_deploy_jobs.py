@@ -1,7 +1,5 @@
 """The commands ``deploy`` and ``clean``, with real Ray actors and a fake scheduler."""
 
-from __future__ import annotations
-
 import csv
 import json
 import signal

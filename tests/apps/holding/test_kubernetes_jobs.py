@@ -1,7 +1,5 @@
 """Tests for `KubernetesScheduler` and the CronJob on a real API server, with the manifest's permissions."""
 
-from __future__ import annotations
-
 import inspect
 import math
 import random

@@ -1,7 +1,5 @@
 """``plan --price``: the saving from holding the jobs of a log."""
 
-from __future__ import annotations
-
 import json
 import shlex
 import subprocess

@@ -1,7 +1,5 @@
 """Live prices from files and URLs. Services are played by loopback servers, with made-up values."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

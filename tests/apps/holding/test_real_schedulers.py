@@ -1,7 +1,5 @@
 """The deployment on a real Slurm and a real Kubernetes API: it follows the replay, and it fails open."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys

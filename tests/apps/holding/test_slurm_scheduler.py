@@ -1,7 +1,5 @@
 """`SlurmScheduler` on a real Slurm with accounting."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

@@ -1,7 +1,5 @@
 """The interpretation of squeue's output, without a Slurm."""
 
-from __future__ import annotations
-
 import math
 
 import pytest

@@ -1,7 +1,5 @@
 """A simple reference simulator that tracks each batch of work by agent, arrival step and remaining amount."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import groupby

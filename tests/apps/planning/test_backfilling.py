@@ -1,7 +1,5 @@
 """The EASY scheduler, checked against worked examples and a simple reference scheduler."""
 
-from __future__ import annotations
-
 import math
 
 import numpy as np

@@ -1,7 +1,5 @@
 """If a column's role is ambiguous, the user is prompted or is shown the option that resolves it."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest

@@ -1,7 +1,5 @@
 """``init`` with ``--patience`` and ``--price`` writes a configuration that needs no editing."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

@@ -1,7 +1,5 @@
 """``plan`` on tables whose rows are jobs."""
 
-from __future__ import annotations
-
 import re
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Learned bids and the other sharing rules, compared with the clairvoyant optimum."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Quotas for only some of a table's resources."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import numpy as np

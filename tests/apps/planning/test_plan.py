@@ -1,7 +1,5 @@
 """The ``plan`` command: results for demand tables, and messages for invalid input."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

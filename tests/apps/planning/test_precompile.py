@@ -1,7 +1,5 @@
 """Compilation ahead of the first plan."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 from camac_dra.apps.planning import backfilling, learning, queues

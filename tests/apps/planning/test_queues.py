@@ -1,7 +1,5 @@
 """The queue simulator and the capacity search, checked against the reference simulator in `by_age`."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Reading quotas: a file is either interpreted correctly or rejected, and its rows are never summed."""
 
-from __future__ import annotations
-
 import random
 from collections.abc import Sequence
 from pathlib import Path

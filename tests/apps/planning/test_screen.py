@@ -1,7 +1,5 @@
 """Console output of ``plan``: the table summary comes first, and long stages show a progress bar."""
 
-from __future__ import annotations
-
 import io
 import threading
 

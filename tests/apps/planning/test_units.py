@@ -1,7 +1,5 @@
 """Units, periods and steps in a plan."""
 
-from __future__ import annotations
-
 import re
 import shlex
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Replay outcomes and required capacity for whole jobs."""
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

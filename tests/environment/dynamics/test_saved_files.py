@@ -1,7 +1,5 @@
 """Scenario input files in common formats and encodings, and warnings about unmatched names."""
 
-from __future__ import annotations
-
 import csv
 import gzip
 import io

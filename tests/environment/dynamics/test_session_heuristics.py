@@ -1,7 +1,5 @@
 """Charging heuristics, checked against worked examples, the optimum and results for a real month."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Synthetic dynamics: demand statistics, outages, prices, churn and yields."""
 
-from __future__ import annotations
-
 import math
 from typing import Any
 

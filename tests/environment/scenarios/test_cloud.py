@@ -1,7 +1,5 @@
 """Tests of the GPU-sharing cluster against plain-loop reference implementations and worked examples."""
 
-from __future__ import annotations
-
 import math
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of edge computing: a worked slot, the plan against min-cost flow, and transfer to other sizes."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the radio scenario: worked steps, the schedule against brute force, and link statistics."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """Tests of the job shop against worked examples, job-shop-lib and exhaustive search."""
 
-from __future__ import annotations
-
 import csv
 import itertools
 from pathlib import Path

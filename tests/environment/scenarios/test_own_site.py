@@ -1,7 +1,5 @@
 """A user's own charging site: the manual's recipes, time notations, time zones and prices."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex

@@ -1,7 +1,5 @@
 """Tests of the supply chain against published implementations, worked examples and its optimum."""
 
-from __future__ import annotations
-
 import itertools
 from pathlib import Path
 from typing import Any

@@ -1,7 +1,5 @@
 """The commands ``deploy`` and ``clean`` for a batch scheduler, where they release held jobs."""
 
-from __future__ import annotations
-
 import argparse
 import time
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The part of the ``plan`` command that matches prices to a job log, and estimates the saving."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping
 from dataclasses import replace

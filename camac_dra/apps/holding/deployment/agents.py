@@ -1,7 +1,5 @@
 """The teams' agents, which plan the release of their own held jobs in Ray actors."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

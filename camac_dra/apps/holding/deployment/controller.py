@@ -1,7 +1,5 @@
 """One poll of a scheduler: list the jobs, ask the agents, and release. It uses no clock and no file."""
 
-from __future__ import annotations
-
 import math
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Runs the holding policy against a scheduler until it is stopped, and then releases every held job."""
 
-from __future__ import annotations
-
 import hashlib
 import signal
 import time

@@ -1,7 +1,5 @@
 """The jobs and prices that a deployment has seen. Schedulers and price services soon forget both."""
 
-from __future__ import annotations
-
 import io
 import json
 import math

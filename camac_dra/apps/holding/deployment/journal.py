@@ -1,7 +1,5 @@
 """The log folder of a deployment: its releases, curves, history and report."""
 
-from __future__ import annotations
-
 import logging
 import math
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Axes: T hours, S slots of an hour.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Axes: J finished jobs.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from dataclasses import dataclass, field
 from datetime import UTC, datetime

@@ -1,7 +1,5 @@
 """Adapters for the batch schedulers whose held jobs a deployment releases."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from types import MappingProxyType
 

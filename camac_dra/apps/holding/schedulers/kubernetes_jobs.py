@@ -1,7 +1,5 @@
 """The Jobs of a Kubernetes cluster as a `Scheduler`. Each namespace is a team."""
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import math

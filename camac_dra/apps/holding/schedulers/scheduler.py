@@ -1,7 +1,5 @@
 """The interface of a batch scheduler whose held jobs can be released."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass

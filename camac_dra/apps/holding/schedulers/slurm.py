@@ -3,8 +3,6 @@
 The only write moves a begin time to now. Slurm enforces that time itself, so no job depends on this process.
 """
 
-from __future__ import annotations
-
 import logging
 import math
 import os

@@ -1,7 +1,5 @@
 """Interpret the output of Slurm's ``squeue --array``."""
 
-from __future__ import annotations
-
 import math
 import re
 from collections import defaultdict

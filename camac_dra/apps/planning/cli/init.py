@@ -1,7 +1,5 @@
 """The ``init`` command."""
 
-from __future__ import annotations
-
 import argparse
 import sys
 from typing import Any

@@ -4,8 +4,6 @@ It turns tables of demand and prices into a configuration file and the trace fil
 refers to. A trace file holds a time series that the environment replays.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import fields
 from pathlib import Path

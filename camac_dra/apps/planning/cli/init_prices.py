@@ -1,7 +1,5 @@
 """The part of the ``init`` command that turns prices into a trace and settings."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any

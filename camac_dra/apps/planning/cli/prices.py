@@ -1,7 +1,5 @@
 """The handling of ``--price`` and its options that ``init`` and ``plan`` share."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC

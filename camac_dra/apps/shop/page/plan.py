@@ -3,8 +3,6 @@
 Shapes: J operations, N orders, M machines. Widths are in pixels.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -121,7 +119,7 @@ def time_axis(schedule: Schedule) -> NumberAxis:
     durations = np.diff(schedule.spans).ravel()
     typical = float(np.median(durations[durations > 0.0])) if durations.any() else span
     label_width = max(map(text_width, distinct_labels(shop.orders).values())) + _LABEL_MARGIN
-    most_bars = np.bincount(shop.machine[schedule.option]).max()
+    most_bars = int(np.bincount(shop.machine[schedule.option]).max())
     width = int(max(_PAGE_WIDTH, min(label_width * span / typical, _BAR_WIDTH * most_bars, _MAX_WIDTH)))
     if shop.timeline is None:
         return NumberAxis(first, first + span, width, typical, shop.unit)

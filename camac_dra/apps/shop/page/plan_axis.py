@@ -3,8 +3,6 @@
 Shapes: T times.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect
 from dataclasses import dataclass

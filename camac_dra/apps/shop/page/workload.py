@@ -1,7 +1,5 @@
 """The planned work per machine, as texts for the screen and the page."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Deploys the order book's agents, or one of its rules, in a running shop."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass

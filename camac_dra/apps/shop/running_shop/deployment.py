@@ -3,8 +3,6 @@
 Axes: K bidders.
 """
 
-from __future__ import annotations
-
 import logging
 import re
 import time

@@ -3,8 +3,6 @@
 Axes: O options, M machines, K bidders, X features.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Set
 from dataclasses import dataclass, field, replace
 from itertools import compress

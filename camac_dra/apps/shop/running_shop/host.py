@@ -3,8 +3,6 @@
 Axes: K bidders, X features.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """Reads as much of a state as possible, by setting aside the orders and machines of its odd rows."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter, defaultdict, deque
 from collections.abc import Mapping

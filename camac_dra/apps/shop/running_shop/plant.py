@@ -1,7 +1,5 @@
 """A running shop as a plant: a web service with ``GET URL/state`` and ``POST URL/starts``, or a class."""
 
-from __future__ import annotations
-
 import inspect
 from typing import Any, Protocol
 
@@ -55,7 +53,7 @@ def names_running_shop(plant: str) -> bool:
         return True
     try:
         inspect.signature(factory).bind("environment", "seed")
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return True
     return False
 

@@ -1,7 +1,5 @@
 """The summary and the report of a deployment in a running shop."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from camac_dra.deployment.runtime.report import Deployed, Findings

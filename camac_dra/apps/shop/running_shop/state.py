@@ -3,8 +3,6 @@
 Axes: O options.
 """
 
-from __future__ import annotations
-
 import math
 import re
 from collections.abc import Callable, Mapping, Sequence

@@ -3,8 +3,6 @@
 Orders, steps and machines go by their `Operation.names`.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """Loads the agents of a checkpoint. This is the only module of the package that needs torch."""
 
-from __future__ import annotations
-
 import numpy as np
 import torch
 

@@ -3,8 +3,6 @@
 Axes: B passes, Q bids, X features.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any

@@ -1,7 +1,5 @@
 """The result of scheduling: its table, its summary and its files."""
 
-from __future__ import annotations
-
 import csv
 import io
 from collections.abc import Mapping

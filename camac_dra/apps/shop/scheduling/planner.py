@@ -1,7 +1,5 @@
 """Makes one plan: passes of the agents and the rules, and then a local search from the best of each."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping

@@ -5,8 +5,6 @@ A *sequence* lists the options that run, in a topological order that begins with
 Axes: N orders, M machines, J operations, P operations that have yet to start.
 """
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

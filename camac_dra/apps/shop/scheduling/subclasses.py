@@ -1,7 +1,5 @@
 """Checks a user's subclass of a shop scenario, since a plan is made without an instance of it."""
 
-from __future__ import annotations
-
 from inspect import getattr_static
 
 from camac_dra.environment.dynamics_api import dynamics_class

@@ -1,22 +1,18 @@
 """A minimal client for the Kubernetes API."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import urlencode
 
 from camac_dra.deployment.plants.http_client import HttpResponse
 from camac_dra.deployment.plants.kubernetes.credentials import login
 from camac_dra.utils.errors import PlantError
 
-Item = TypeVar("Item")
-Result = TypeVar("Result")
 Object = dict[str, Any]  # a Kubernetes object, parsed from JSON
 
 PAGE = 500  # objects per page of a list
@@ -46,7 +42,7 @@ def path_of(kind: str, namespace: str = "", name: str = "") -> str:
     return "/".join(filter(None, parts))
 
 
-def in_parallel(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
+def in_parallel[Item, Result](work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
     """Call ``work(item)`` for all items in parallel, and return the results in order.
 
     If a call raises an error, the queued calls are cancelled. The error is re-raised once the running calls

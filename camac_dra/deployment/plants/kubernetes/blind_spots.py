@@ -1,7 +1,5 @@
 """Detects blind spots: pods that quotas do not limit, or that quotas treat in a surprising way."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping
 from enum import Enum
 

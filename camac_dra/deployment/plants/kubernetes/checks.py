@@ -1,7 +1,5 @@
 """Cluster checks and warnings. A warning is logged when its cause first appears, not at every step."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 

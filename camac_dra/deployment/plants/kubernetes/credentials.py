@@ -1,7 +1,5 @@
 """Finds a cluster and its credentials from a URL, a kubeconfig, or this pod's service account."""
 
-from __future__ import annotations
-
 import json
 import math
 import os

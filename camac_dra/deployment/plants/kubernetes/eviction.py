@@ -1,7 +1,5 @@
 """Evicts pods that Kubernetes admitted in violation of a quota. Eviction is off unless it is enabled."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict, deque
 from collections.abc import Sequence

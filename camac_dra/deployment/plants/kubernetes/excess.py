@@ -10,8 +10,6 @@ against its quota as soon as the pod appears, normally before its containers sta
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
 
-from __future__ import annotations
-
 import contextlib
 import logging
 import threading

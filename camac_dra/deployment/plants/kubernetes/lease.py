@@ -3,8 +3,6 @@
 A run keeps changing an annotation on one of its quotas. Others watch for a change, so clocks need not agree.
 """
 
-from __future__ import annotations
-
 import contextlib
 import threading
 import time

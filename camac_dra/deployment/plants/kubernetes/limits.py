@@ -7,8 +7,6 @@ pod. A pod that the cluster would refuse without the managed quota is therefore 
 Deleting the managed quotas returns the cluster to its original state.
 """
 
-from __future__ import annotations
-
 import contextlib
 import uuid
 from collections.abc import Callable, Collection
@@ -19,7 +17,6 @@ import numpy as np
 from camac_dra.deployment.plants.kubernetes.api import (
     Api,
     ForbiddenError,
-    Item,
     Object,
     in_parallel,
     path_of,
@@ -150,7 +147,7 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
     """
     errors: list[PlantError] = []
 
-    def attempt(write: Callable[[Item], None], item: Item) -> None:
+    def attempt[Item](write: Callable[[Item], None], item: Item) -> None:
         try:
             write(item)
         except PlantError as error:

@@ -3,8 +3,6 @@
 Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

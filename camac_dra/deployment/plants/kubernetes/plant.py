@@ -5,8 +5,6 @@ The quotas are updated in an order that never overcommits the capacity, even bet
 Amounts are in the units of `Resources.to_base_units`. Axes: N agents (namespaces), R resources.
 """
 
-from __future__ import annotations
-
 import contextlib
 import math
 import threading
@@ -21,7 +19,7 @@ from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.guard import Guard
 from camac_dra.deployment.plants.kubernetes import checks, lease
-from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Item, in_parallel
+from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, in_parallel
 from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.deployment.plants.kubernetes.limits import QuotaWriter, clean, wake
 from camac_dra.deployment.plants.kubernetes.quota_history import QuotaHistory
@@ -333,7 +331,7 @@ class KubernetesPlant(MeasuredPlant):
                 fitting.append(pods)
         return fitting
 
-    def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
+    def _write[Item](self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
         """Call ``write`` on all items in parallel, with a `Guard` and a lease, and never after `close`."""
 
         def unless_closed(item: Item) -> None:

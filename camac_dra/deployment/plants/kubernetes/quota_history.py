@@ -6,8 +6,6 @@ one kind of object are increasing integers. Kubernetes 1.35 made this a formal g
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable
 

@@ -10,8 +10,6 @@ Each group needs its own ResourceQuota. A namespace therefore gets two ResourceQ
 resources from both groups, such as cpu and gpu. Otherwise it gets one.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -5,8 +5,6 @@ Reading a snapshot needs ten list calls to the API, regardless of the number of 
 Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
 
-from __future__ import annotations
-
 import math
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence

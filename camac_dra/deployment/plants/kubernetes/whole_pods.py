@@ -5,8 +5,6 @@ A quota can differ from its grant, because pods are indivisible and running pods
 This module does no I/O. Amounts are whole numbers. Axes: N namespaces, R resources.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

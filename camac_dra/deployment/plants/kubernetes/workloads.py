@@ -3,8 +3,6 @@
 Amounts are whole millicores, bytes or devices, so that sums are exact. Axis: R resources.
 """
 
-from __future__ import annotations
-
 import math
 import re
 import time

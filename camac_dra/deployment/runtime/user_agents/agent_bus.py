@@ -1,7 +1,5 @@
 """A deployed agent's view of the message bus, which gathers the calls of a process's agents into batches."""
 
-from __future__ import annotations
-
 import pickle
 import sys
 from collections import deque

@@ -1,7 +1,5 @@
 """One process's sending and receiving of batches of messages, through the bus's reliable queues."""
 
-from __future__ import annotations
-
 import pickle
 import time
 from collections import Counter, defaultdict

@@ -1,7 +1,5 @@
 """The decision loop with a user's agents, which also accounts for their messages and errors."""
 
-from __future__ import annotations
-
 import inspect
 import logging
 import re

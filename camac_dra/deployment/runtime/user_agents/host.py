@@ -3,8 +3,6 @@
 Axes: n agents of one process, R resources, P price levels.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -120,7 +118,7 @@ class UserAgentHost(AgentHost):
 
     def _answer(self, inputs: DecisionInputs, started: float) -> UserAnswer:
         answer = super()._answer(inputs, started)
-        parts = vars(answer) | {"failed": self._has_failed, "receipt": self._batches.receipt}
+        parts: dict[str, Any] = vars(answer) | {"failed": self._has_failed, "receipt": self._batches.receipt}
         return UserAnswer(**parts, output=self._output.take())
 
     def _compute_requests(
@@ -174,7 +172,7 @@ class UserAgentHost(AgentHost):
                 menu,
                 pending,
             )
-        except (TypeError, ValueError, RuntimeError):
+        except TypeError, ValueError, RuntimeError:
             space = self._reader.space
             raise ActionError(
                 f"{type(agent).__name__}.act must return an action in {space}, got {action!r:.80}"

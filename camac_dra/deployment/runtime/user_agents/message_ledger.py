@@ -1,7 +1,5 @@
 """The main process's account of the agents' messages. It does no I/O, and never unpickles them."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The printed text and log messages of a user's agents, on their way to the main process."""
 
-from __future__ import annotations
-
 import io
 import logging
 import sys

@@ -1,7 +1,5 @@
 """The records that agent processes and the main process exchange about the agents' messages."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """The published states of a user's agents, which travel as one value per process."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any

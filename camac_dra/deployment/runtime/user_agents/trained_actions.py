@@ -3,8 +3,6 @@
 Axes: n agents of one process.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache

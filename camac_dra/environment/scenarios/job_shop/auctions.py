@@ -7,8 +7,6 @@ its next machine. It is all False once the shop is done.
 Axes: B environments, N orders, M machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -3,8 +3,6 @@
 Axes: B environments, N orders, L operations per order, M machines.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.dynamics import World

@@ -1,7 +1,5 @@
 """A job shop schedule as a disjunctive graph, in which neighbours on a machine can be swapped cheaply."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 import numpy as np

@@ -5,8 +5,6 @@ An idle machine is auctioned if orders compete for it; see `auctions`. `events` 
 Axes: B environments, N orders, M machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any, ClassVar

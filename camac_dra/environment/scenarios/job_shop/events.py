@@ -8,8 +8,6 @@ entries. If an operation has several options, ``times`` holds their mean, weight
 Axes: B environments, N orders, L operations per order, M machines, O options.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ any size and unit. `outlook` defines heads, tails, paced times and criticality.
 Axes: B environments, N orders, M machines, X features.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The job shop's options, and the shops that they select: random ones, or those of a file."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby

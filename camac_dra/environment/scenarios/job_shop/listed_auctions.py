@@ -6,8 +6,6 @@ although few orders bid. `ListedAuctions` gives the same winners, rewards and me
 Axes: T steps, B environments, N agents, R resources, Q bids.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import replace
 

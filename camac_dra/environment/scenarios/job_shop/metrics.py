@@ -6,8 +6,6 @@ replace them, and depend neither on the number of steps nor on the padding of a 
 Axes: B environments, N orders, L operations per order, O options.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.dynamics import World

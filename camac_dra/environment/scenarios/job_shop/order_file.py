@@ -1,7 +1,5 @@
 """The options that select a file of orders, and say how to read it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from datetime import date

@@ -7,8 +7,6 @@ its midpoint if its order spreads its waits evenly, and ends at the shop's lower
 Axes: N orders, L operations per order, M machines, S time slots, V critical visits.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

@@ -6,8 +6,6 @@ shops.
 Axes: B environments, N orders, L operations per order, X columns.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.observations.board_rows import NUM_MARKERS

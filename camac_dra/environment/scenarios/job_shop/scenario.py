@@ -3,8 +3,6 @@
 Axes: B environments, N agents, R resources, Q bids.
 """
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Sequence
 from typing import NamedTuple

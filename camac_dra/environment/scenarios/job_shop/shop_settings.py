@@ -1,7 +1,5 @@
 """The options that all shop scenarios have, and the episodes that they select."""
 
-from __future__ import annotations
-
 from abc import abstractmethod
 from collections.abc import Sequence
 

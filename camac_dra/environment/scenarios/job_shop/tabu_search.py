@@ -5,8 +5,6 @@ neighbourhood of Nowicki and Smutnicki (1996). It cannot reach every schedule, s
 anywhere on the path.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import NamedTuple
 

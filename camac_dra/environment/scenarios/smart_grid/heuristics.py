@@ -13,8 +13,6 @@ session. If that time has passed or was never announced, they assume that the ve
 Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; J sessions.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The settings that turn a charging configuration into one for the user's own session file."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Collection
 from typing import Any

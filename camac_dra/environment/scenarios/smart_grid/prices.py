@@ -3,8 +3,6 @@
 Axes: D days, T time slots of an episode, F forecasts.
 """
 
-from __future__ import annotations
-
 import re
 from datetime import UTC, tzinfo
 

@@ -5,8 +5,6 @@ one environment step covers. The session file gives each session's station, the 
 its demand.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, tzinfo

@@ -6,8 +6,6 @@ Axes, always in this order: B parallel environments, N agents (stations), R reso
 D days, H steps of an episode, F forecasts.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

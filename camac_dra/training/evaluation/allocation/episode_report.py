@@ -3,8 +3,6 @@
 Axes: T steps, N agents, R resources.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The result of a comparison on a price trace, which is judged and shown by the policies' savings."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field, replace
 from typing import Any
 

@@ -3,8 +3,6 @@
 Axes: T steps, E episodes, W periods (weeks, days or steps).
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 The sections are built from each policy's `Ledger`, which records its cost in every step.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Iterator, Sequence
 from datetime import datetime

@@ -3,8 +3,6 @@
 The HTML report reuses this text.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from datetime import datetime

@@ -1,7 +1,5 @@
 """The result of a comparison on job shops, with its table and its part of the report."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property

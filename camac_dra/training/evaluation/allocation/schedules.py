@@ -1,7 +1,5 @@
 """Job shop schedules as a CSV file and a Gantt chart."""
 
-from __future__ import annotations
-
 import csv
 import io
 import os

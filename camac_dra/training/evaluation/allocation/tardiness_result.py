@@ -1,7 +1,5 @@
 """The result of a comparison on order books with due dates."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar

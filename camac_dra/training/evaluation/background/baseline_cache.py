@@ -4,8 +4,6 @@ The key covers the problem's settings and data, this package's code and shipped 
 the numerical libraries. A cache that is damaged or cannot be written only costs time. Processes may share it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import importlib.metadata
 import json
@@ -81,7 +79,7 @@ def problem_digest(config: Config) -> str | None:
         paths = [local_copy(os.path.expanduser(text)) for text in iter_strings(settings)]
         data = [_file_digest(Path(path)) for path in paths if os.path.isfile(path)]
         return _digest([settings, data, config.training.evaluation_episodes, config.training.evaluation_seed])
-    except (OSError, TypeError, ValueError):  # the latter two: a setting is not plain data
+    except OSError, TypeError, ValueError:  # the latter two: a setting is not plain data
         return None
 
 
@@ -100,7 +98,7 @@ def load(file: Path) -> Result | None:
         if entry["checksum"] != _digest([file.stem, entry["result"]]):
             return None
         result = _decode(entry["result"])
-    except (OSError, ValueError, TypeError, KeyError, RecursionError):
+    except OSError, ValueError, TypeError, KeyError, RecursionError:
         return None
     with suppress(OSError):
         os.utime(file)
@@ -151,7 +149,7 @@ def _code_digest() -> str | None:
         files, contents = _package_contents(PACKAGE)
         statuses = [file.stat() for file in files]
         versions = _versions()
-    except (OSError, importlib.metadata.PackageNotFoundError):
+    except OSError, importlib.metadata.PackageNotFoundError:
         return None
     # Copying tools may preserve a file's mtime, but not its ctime.
     edited = any(max(status.st_mtime, status.st_ctime) > camac_dra._IMPORT_TIME for status in statuses)

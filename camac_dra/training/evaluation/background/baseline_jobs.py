@@ -1,7 +1,5 @@
 """The unit of work of the baselines: one heuristic or the optimum, read from the cache or computed."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import dataclass
 from functools import partial

@@ -4,8 +4,6 @@ The child only works ahead. The parent computes each result that the child does 
 baseline is raised in the parent, with its traceback. The child loads torch only if a baseline needs it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """The kinds of problem. `task_for` is the only place where training checks the kind of problem."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from camac_dra.environment.dynamics import dynamics_class

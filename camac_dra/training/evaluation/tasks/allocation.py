@@ -6,7 +6,7 @@ import copy
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.dynamics_api import dynamics_class
@@ -53,8 +53,6 @@ from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison
     from camac_dra.training.evaluation.third_party.competition import Champion
-
-T = TypeVar("T")
 
 
 class AllocationTask(Task):
@@ -330,7 +328,7 @@ def _untrained_result(by_mode: Sequence[Planned[EvaluationResult]], *, is_adapte
     return replace(best, name=UNTRAINED, description=description)
 
 
-def _plan(policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
+def _plan[T](policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
     """Offload the ``job`` of plain trained agents. Other policies may record or learn, so they stay here."""
     from camac_dra.models.acting import JointPolicy
 

@@ -1,7 +1,5 @@
 """Collects the results of the baselines from the background process or the cache, or computes them."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 The baselines do not depend on the trained policy, so they are cached and can be computed during training.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 

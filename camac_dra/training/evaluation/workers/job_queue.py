@@ -1,14 +1,12 @@
 """Hands evaluation jobs to Ray actors as they become free, and runs again those that are lost."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable, Hashable, Iterator, Sequence, Set
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import cloudpickle
 import ray
@@ -28,7 +26,6 @@ CHECK_SECONDS = 15.0  # between health checks of the actors that owe a result
 TRANSFER_SECONDS = 30.0  # for a result that is ready
 CLOSE_SECONDS = 2.0
 
-T = TypeVar("T")
 
 logger = logging.getLogger(__name__)
 
@@ -68,7 +65,7 @@ class JobQueue:
         self._has_reported = False
         self._held: list[Set[Hashable]] = []  # the claims of the main process
 
-    def submit(
+    def submit[T](
         self,
         function: Callable[..., T],
         arguments: Sequence[tuple[Any, ...]],
@@ -128,7 +125,7 @@ class JobQueue:
         if ended := [actor.__ray_call__.remote(end_spare_processes) for actor in self._used - self._lost]:
             ray.wait(ended, num_returns=len(ended), timeout=CLOSE_SECONDS)
 
-    def _results(self, function: Callable[..., T], jobs: list[_Job]) -> list[T]:
+    def _results[T](self, function: Callable[..., T], jobs: list[_Job]) -> list[T]:
         results: dict[_Job, T] = {}
         try:
             while True:
@@ -204,7 +201,7 @@ class JobQueue:
                 ray.cancel(ref)  # `run_in_worker` then stops within a step
 
 
-def _result_of(job: _Job, function: Callable[..., T]) -> T:
+def _result_of[T](job: _Job, function: Callable[..., T]) -> T:
     """Return a worker's result, or run the job in this process if there is none."""
     outcome = job.outcome
     if outcome is not None and outcome.failure is None:

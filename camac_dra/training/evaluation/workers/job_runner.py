@@ -1,7 +1,5 @@
 """Runs an evaluation job inside any Ray actor, without disturbing the actor's own training."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time

@@ -1,7 +1,5 @@
 """Workers that only evaluate, for a command that has no training workers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cache

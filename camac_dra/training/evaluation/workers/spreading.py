@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import cloudpickle
 
@@ -21,8 +21,7 @@ from camac_dra.utils.time_limit import seconds_left, time_limit
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.workers.job_queue import JobQueue
 
-T = TypeVar("T")
-Planned: TypeAlias = Callable[[], T]
+type Planned[T] = Callable[[], T]
 """Returns a result, after computing it or waiting for it. Call it once."""
 
 CHEAP_SECONDS = 2.0  # a row that takes less stays in the main process
@@ -84,7 +83,7 @@ def can_send(value: object) -> bool:
     return True
 
 
-def offload(job: Callable[[], T], is_complete: Callable[[T], bool] = lambda result: True) -> Planned[T]:
+def offload[T](job: Callable[[], T], is_complete: Callable[[T], bool] = lambda result: True) -> Planned[T]:
     """Plan a job that cannot be split. It must heed time limits, and may be cut short and run again.
 
     With workers, the job begins at once, and is queued if its pace shows that it is not cheap. A job that

@@ -5,8 +5,6 @@ phones, dark mode, printing and screen readers. Charts scale with the page, but 
 is in the templates next to this file. Text is always escaped.
 """
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """A Gantt chart that compares several schedules of the same J operations. Lengths are in pixels."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any

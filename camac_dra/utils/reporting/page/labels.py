@@ -1,7 +1,5 @@
 """The short labels and the colours of orders and machines in Gantt charts. Widths are in pixels."""
 
-from __future__ import annotations
-
 import colorsys
 import os
 import re

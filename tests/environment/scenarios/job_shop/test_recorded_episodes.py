@@ -1,7 +1,5 @@
 """Stored policies depend on these features and schedules, so the fast tier checks them."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.released.shops import RECORDINGS, SHOPS

@@ -6,8 +6,6 @@ sequence allows. Times are planned ones, counted from now.
 Axes: N open orders, M machines, O options, P open operations.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -10,8 +10,6 @@ If there are more bids than agents, the auction takes several rounds, and each w
 Axes: B environments, N orders, M machines.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -6,8 +6,6 @@ Their constants were tuned on the random shops of ``--config order_book``, by
 Axes: B environments, N agents.
 """
 
-from __future__ import annotations
-
 from typing import ClassVar
 
 import numpy as np

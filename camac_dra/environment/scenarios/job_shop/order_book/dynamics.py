@@ -6,8 +6,6 @@ for one of the orders in that round. A step's cost therefore follows the open or
 Axes: B environments, N agents.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
@@ -170,7 +168,9 @@ class OrderBook(BiddingShop):
 
 
 def _largest_release(shop: Shop) -> int:
-    return len(shop.orders) if shop.release is None else np.unique(shop.release, return_counts=True)[1].max()
+    if shop.release is None:
+        return len(shop.orders)
+    return int(np.unique(shop.release, return_counts=True)[1].max())
 
 
 def _order_keys(shop: Shop) -> list[tuple[str, bytes]]:

@@ -6,8 +6,6 @@ factors and offsets bring them to about -2 to 2. `survey` defines urgency.
 Axes: B environments, Q bids of a round, X features.
 """
 
-from __future__ import annotations
-
 import math
 from typing import Any, NamedTuple
 

@@ -3,8 +3,6 @@
 Axes: N orders.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 Axes: B environments, N orders.
 """
 
-from __future__ import annotations
-
 import numpy as np
 
 from camac_dra.environment.dynamics import World

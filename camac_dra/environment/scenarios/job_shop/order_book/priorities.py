@@ -6,8 +6,6 @@ rank below the reserve, so they start only if the machine may not stay idle.
 Axes: B environments.
 """
 
-from __future__ import annotations
-
 import math
 from enum import IntEnum
 from typing import Any, NamedTuple

@@ -6,8 +6,6 @@ the busiest machine always has `SPAN` units of work, and the mean weight is 1.
 Axes: N orders, J operations, O options, S stations, M machines.
 """
 
-from __future__ import annotations
-
 import math
 from dataclasses import replace
 

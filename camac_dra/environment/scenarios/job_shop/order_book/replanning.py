@@ -3,8 +3,6 @@
 Axes: B environments, N open orders, O options, P open operations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 import numpy as np

@@ -1,7 +1,5 @@
 """The order book's options, and the shops that they select."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from typing import Annotated, Literal
 

@@ -6,8 +6,6 @@ shop without due dates, a lower bound on the open orders' makespan serves as eve
 Axes: B environments, N orders, M machines.
 """
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 import numpy as np

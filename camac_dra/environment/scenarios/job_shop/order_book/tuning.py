@@ -1,7 +1,5 @@
 """Tunes the baselines on the agents' training shops. The results repeat, and a process computes each once."""
 
-from __future__ import annotations
-
 import hashlib
 import pickle
 from dataclasses import dataclass, field
