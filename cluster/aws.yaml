@@ -23,8 +23,8 @@ available_node_types:
     resources: {CPU: 0}  # reserve the head's cores for the learner
     node_config:
       InstanceType: m6i.xlarge
-      # Ubuntu 24.04 in your region: aws ssm get-parameter --region us-west-2 --query Parameter.Value --name
-      #   /aws/service/canonical/ubuntu/server/24.04/stable/current/amd64/hvm/ebs-gp3/ami-id
+      # Ubuntu 26.04 in your region: aws ssm get-parameter --region us-west-2 --query Parameter.Value --name
+      #   /aws/service/canonical/ubuntu/server/26.04/stable/current/amd64/hvm/ebs-gp3/ami-id
       ImageId: &ubuntu ami-FILL-IN
       BlockDeviceMappings: &disk [{DeviceName: /dev/sda1, Ebs: {VolumeSize: 60, VolumeType: gp3}}]
   gpu_head:
@@ -33,7 +33,7 @@ available_node_types:
     node_config:
       InstanceType: g4dn.xlarge
       # Plain Ubuntu has no NVIDIA driver; this image has one: aws ssm get-parameter --region us-west-2 --query Parameter.Value
-      #   --name /aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-24.04/latest/ami-id
+      #   --name /aws/service/deeplearning/ami/x86_64/base-oss-nvidia-driver-gpu-ubuntu-26.04/latest/ami-id
       ImageId: ami-FILL-IN
       BlockDeviceMappings: [{DeviceName: /dev/sda1, Ebs: {VolumeSize: 150, VolumeType: gp3}}]  # the image is large
   sampler:
@@ -58,7 +58,7 @@ rsync_exclude: ["+ /.rsync-exclude", "+ .rayignore", "+ /camac_dra/**/credential
 setup_commands:
   - chmod 600 ~/.ray/auth_token
   - sudo cloud-init status --wait || true  # cloud-init holds the apt lock after boot
-  - sudo apt-get -qq update && sudo apt-get -qq install -y make python3-venv
+  - sudo apt-get -qq update && sudo apt-get -qq install -y make python3.14-venv
   - make -C ~/camac-dra install
   - >-
     sed -i '/camac-dra.\.venv/d' ~/.bashrc;

@@ -27,7 +27,7 @@ available_node_types:
           type: PERSISTENT
           initializeParams:
             diskSizeGb: 60
-            sourceImage: &ubuntu projects/ubuntu-os-cloud/global/images/family/ubuntu-2404-lts-amd64
+            sourceImage: &ubuntu projects/ubuntu-os-cloud/global/images/family/ubuntu-2604-lts-amd64
   sampler:
     min_workers: 0
     max_workers: 4
@@ -50,7 +50,7 @@ rsync_exclude: ["+ /.rsync-exclude", "+ .rayignore", "+ /camac_dra/**/credential
 setup_commands:
   - chmod 600 ~/.ray/auth_token
   - sudo cloud-init status --wait || true  # cloud-init holds the apt lock after boot
-  - sudo apt-get -qq update && sudo apt-get -qq install -y make python3-venv
+  - sudo apt-get -qq update && sudo apt-get -qq install -y make python3.14-venv
   - make -C ~/camac-dra install
   - >-
     sed -i '/camac-dra.\.venv/d' ~/.bashrc;

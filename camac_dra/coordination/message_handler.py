@@ -5,7 +5,7 @@ from collections.abc import Callable
 from functools import lru_cache, partial
 from typing import Any
 
-from camac_dra.utils.customisation import accepts
+from camac_dra.utils.customisation import accepts, signature_of
 
 _Call = Callable[[Callable[..., Any], dict[str, Any], str], Any]
 
@@ -23,7 +23,7 @@ def _call_of_method(function: Callable[..., Any]) -> _Call:
 
 
 def _call_of(handler: Callable[..., Any]) -> _Call:
-    names = list(inspect.signature(handler).parameters)
+    names = list(signature_of(handler).parameters)
     if names[:2] in (["sender_id", "message"], ["sender", "message"]):
         return lambda handler, message, sender: handler(sender, message)
     if accepts(handler, {}, ""):

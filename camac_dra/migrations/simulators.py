@@ -1,6 +1,7 @@
 """Third-party simulators that stored runs name, and that their library has since renumbered."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
 
@@ -13,9 +14,11 @@ RENUMBERED = {
 }
 
 
-def installed_factory(path: str, options: Mapping[str, Any]) -> str:
-    """Return the dotted path of the installed simulator that behaves as ``path`` did with ``options``."""
+def renumbered_factory(path: str, options: Mapping[str, Any]) -> Callable[..., Any] | None:
+    """Return the factory that behaves as ``path`` did with ``options``, if the library has replaced it."""
     module, _, name = path.rpartition(".")
     if module not in RENUMBERED or options.get("terminate_on_success"):
-        return path
-    return f"{RENUMBERED[module]}.{name}" if find_spec("mpe2") and not find_spec(module) else path
+        return None
+    if find_spec("mpe2") is None or find_spec(module) is not None:
+        return None
+    return getattr(import_module(RENUMBERED[module]), name, None)

@@ -18,7 +18,6 @@ A custom model needs a constructor with ``input_size`` and ``output_size`` and a
 Pass any other constructor arguments to ``super().__init__`` by keyword, so that `BaseModel.save` stores them.
 """
 
-import inspect
 from abc import ABC, abstractmethod
 from collections.abc import Iterator
 from importlib import import_module
@@ -31,7 +30,7 @@ from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, re
 from camac_dra.models.deciding import Decider
 from camac_dra.models.files import load_weights, read_model_file, reporting_corruption, write_model_file
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.customisation import Fixed, overridden_methods
+from camac_dra.utils.customisation import Fixed, overridden_methods, signature_of
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS
@@ -101,7 +100,7 @@ class BaseModel(nn.Module, ABC):
         config = self.get_config()
         name = type(self).__name__
         try:
-            inspect.signature(type(self)).bind(**config)
+            signature_of(type(self)).bind(**config)
         except TypeError as error:
             raise ModelError(
                 f"{name}.get_config must return the arguments of its constructor. It returned {config}, "

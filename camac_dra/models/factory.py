@@ -1,6 +1,5 @@
 """Builds the networks of a policy from the configuration."""
 
-import inspect
 import math
 from collections import OrderedDict
 from collections.abc import Callable
@@ -51,6 +50,7 @@ from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.algorithms import AUCTION_PPO, bidding_spec, spec_for
@@ -280,7 +280,7 @@ def _build_from_class(
     network_class = _network_class(model, setting)
     is_talking = issubclass(network_class, BoardModel)
     sizes = (shape[-1] - NUM_MARKERS if is_talking else num_features(shape), outputs)
-    accepted = inspect.signature(network_class).parameters
+    accepted = signature_of(network_class).parameters
     defaults: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
     defaults["observation_shape"] = image_shape or shape
     if model.type == "boards":
@@ -351,7 +351,7 @@ def warn_unused_settings(config: Config) -> None:
     ):  # a centralised critic uses them
         return
     network_class = _network_class(layers, "model.type" if model.body is None else "model.body")
-    accepted = inspect.signature(network_class).parameters
+    accepted = signature_of(network_class).parameters
     names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body uses the last size
     for name in names:
         path = f"model.{name}"

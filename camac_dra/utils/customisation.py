@@ -1,6 +1,7 @@
 """Detection of users' overrides and assignments, so that none is ignored in silence."""
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -46,10 +47,15 @@ def warn_if_nothing_is_overridden(kind: type, base: type) -> None:
         )
 
 
+def signature_of(function: Callable[..., Any]) -> inspect.Signature:
+    """Return a function's signature, even if its annotations name imports that only a type checker makes."""
+    return inspect.signature(function, annotation_format=Format.FORWARDREF)  # noqa: TID251
+
+
 def accepts(function: Callable[..., Any], *arguments: Any, **keywords: Any) -> bool:
     """Return whether a function's signature allows this call."""
     try:
-        inspect.signature(function).bind(*arguments, **keywords)
+        signature_of(function).bind(*arguments, **keywords)
     except TypeError:
         return False
     return True

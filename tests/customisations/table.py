@@ -148,6 +148,8 @@ def members(owner: type, known: tuple[type, ...] = ()) -> set[str]:
             continue
         found |= _assigned(kind) | set(inspect.get_annotations(kind))
         for name, value in vars(kind).items():
+            if name == "__annotate_func__":  # Python's own, which a subclass does not inherit
+                continue
             if not (isinstance(value, property) and value.fset is None):
                 found.add(name)
             if inspect.isfunction(value) or isinstance(value, staticmethod | classmethod):

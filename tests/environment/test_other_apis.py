@@ -120,8 +120,8 @@ def test_missing_library_is_named_with_its_pip_command(monkeypatch, path, librar
 @pytest.mark.parametrize(
     ("path", "options", "version"),
     [
-        ("mpe2.simple_spread_v0.parallel_env", {}, "1.2.0"),
-        ("pettingzoo.make", {"env_type": "aec", "id": "classic/tictactoe-v0"}, "1.28.0"),
+        ("mpe2.simple_spread_v0.parallel_env", {}, "1.3.0"),
+        ("pettingzoo.make", {"env_type": "aec", "id": "classic/tictactoe-v0"}, "1.29.0"),
     ],
 )
 def test_failure_with_an_unsupported_library_version_gives_the_pip_command(
@@ -296,3 +296,11 @@ def test_vmas_rejects_bad_actions_and_options():
         navigation().step(pushes(1)[0] * np.nan)
     with pytest.raises(ConfigurationError, match=r"training\.total_envs"):
         ForeignFactory("vmas.make_env", {"scenario": "navigation", "num_envs": 4})(1, 0)
+
+
+def typed_nim() -> OnlyForTypeCheckers:  # noqa: F821
+    return Nim()
+
+
+def test_a_factory_may_be_annotated_with_a_name_that_is_not_imported():
+    assert ForeignFactory(f"{__name__}.typed_nim")(1, 0).agent_ids == tuple(Nim().possible_agents)

@@ -20,6 +20,7 @@ IMPORTERS |= {"entry_points", "from_checkpoint", "restore_from_path", "unsafe_lo
 QUALIFIED_IMPORTERS = {"eval", "exec", "gymnasium.make", "gymnasium.make_vec", "Tuner.restore"}
 # The files that call one, and why no stored name can reach the call unchecked.
 REASONS = {
+    "migrations/simulators.py": "the modules of its own table",
     "utils/imports.py": "checks the name",
     "environment/foreign/factory.py": "calls check_importable first",
     "training/studies/search.py": "Ray Tune's own state, of which the manual warns",
@@ -77,7 +78,9 @@ def test_a_block_imports_only_the_given_names_and_the_packages_own() -> None:
     assert import_callable("copy.deepcopy", SETTING) is copy.deepcopy
 
 
-@pytest.mark.parametrize("name", ["json.loads", "camac_dra.run.main", "CartPole-v1", "json:Game-v0"])
+@pytest.mark.parametrize(
+    "name", ["json.loads", "camac_dra.run.main", "CartPole-v1", "json:Game-v0", "mpe2.simple_spread_v3.env"]
+)
 def test_an_untrusted_name_is_refused_in_other_processes_too(name: str) -> None:
     factory = pickle.loads(pickle.dumps(copy.deepcopy(ForeignFactory(UntrustedName(name)))))
     with pytest.raises(CheckpointError, match=r"not trusted\. To trust the whole checkpoint, pass --trust"):

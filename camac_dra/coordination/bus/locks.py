@@ -4,14 +4,13 @@ Python 3.14 can raise `KeyboardInterrupt` between a lock's ``__enter__`` and the
 statement, and then never calls ``__exit__`` (https://github.com/python/cpython/issues/148874).
 """
 
-import sys
 from operator import attrgetter
 from typing import Any, cast
 
 
 def interrupt_safe[AnyLock](lock: AnyLock) -> AnyLock:
-    """Return ``lock``, wrapped if this version of Python needs it."""
-    return cast(AnyLock, _GuardedLock(lock)) if sys.version_info[:2] == (3, 14) else lock
+    """Return ``lock``, wrapped so that a ``with`` statement always releases it."""
+    return cast(AnyLock, _GuardedLock(lock))
 
 
 class _GuardedLock:

@@ -3,7 +3,6 @@
 N agents; the batch axis of all arrays has length 1.
 """
 
-import inspect
 import math
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -13,6 +12,7 @@ import numpy as np
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.vector_api import StepResult
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -232,7 +232,7 @@ class SequentialEnvironment:
 
 def _takes_seed(reset: Callable[..., Any]) -> bool:
     try:
-        inspect.signature(reset).bind(seed=0)
+        signature_of(reset).bind(seed=0)
     except TypeError:
         return False
     return True

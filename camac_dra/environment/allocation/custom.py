@@ -10,6 +10,7 @@ import numpy as np
 from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.serving import highest_bid
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.upload.user_code import error_location
 
@@ -33,7 +34,7 @@ class CustomMechanism:
         self._call_text = getattr(resolve, "call_text", f"{self.name}(requests, capacity, groups)")
         parameters: Collection[inspect.Parameter] = ()
         with suppress(ValueError):  # compiled functions may have no signature
-            parameters = inspect.signature(resolve).parameters.values()
+            parameters = signature_of(resolve).parameters.values()
         takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
         self._accepted_extras = None if takes_all else {parameter.name for parameter in parameters}
 

@@ -3,7 +3,6 @@
 Axes: B parallel environments, N agents.
 """
 
-import inspect
 import re
 from abc import ABC, abstractmethod
 from collections.abc import Hashable, Mapping, Sequence
@@ -17,6 +16,7 @@ from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ActionError, CheckpointError
 
 NO_SEED = -1  # in place of an episode's seed before the first reset
@@ -207,6 +207,6 @@ def draw_seed(rng: np.random.Generator) -> int:
 def render_picture(env: Any) -> Any:
     """Return an environment's rendering, asking for an array if it takes Gym's old ``mode`` argument."""
     core = getattr(env, "unwrapped", env)
-    if "mode" in inspect.signature(core.render).parameters:
+    if "mode" in signature_of(core.render).parameters:
         return core.render(mode="rgb_array")
     return env.render()

@@ -6,7 +6,6 @@ violates the PettingZoo API but is still unambiguous. Errors and warnings name t
 Axes: N agents.
 """
 
-import inspect
 import math
 import traceback
 from collections.abc import Callable, Hashable, Mapping, Set
@@ -37,6 +36,7 @@ from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import copy_data, describe_value, non_finite_error, to_real_array
 from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError
 
 SETTING = "environment.factory"
@@ -551,7 +551,7 @@ def _call_mask_method(env: Any, method: Callable[..., Any], agents: list[Hashabl
     """Return a method's name with its masks. If it has a parameter, it is called for each of ``agents``."""
     name = method.__name__
     try:
-        if inspect.signature(method).parameters:
+        if signature_of(method).parameters:
             return [(f"{name}()", {agent: method(agent) for agent in agents})]
         masks = method()
     except Exception as error:  # third-party code may raise anything

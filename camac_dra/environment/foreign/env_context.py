@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass
 from typing import Any
 
 from camac_dra.environment.foreign.values import copy_data
+from camac_dra.utils.customisation import signature_of
 
 CONFIG = "config"  # the option that holds RLlib's env_config, whatever the factory calls it
 _CONFIG_NAME = re.compile("conf|cfg|context|ctx")
@@ -116,7 +117,7 @@ def call_factory(factory: Factory, options: Mapping[str, Any], placement: Placem
 def _config_parameter(factory: Factory, options: Mapping[str, Any]) -> str | None:
     """Return the name of the factory's first parameter, if that may be meant for RLlib's ``env_config``."""
     try:
-        first, *others = inspect.signature(factory).parameters.values()
+        first, *others = signature_of(factory).parameters.values()
     except ValueError:  # no parameters, or compiled code without a signature
         return None
     if first.kind in (first.KEYWORD_ONLY, first.VAR_KEYWORD) or first.name == "render_mode":

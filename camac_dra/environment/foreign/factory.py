@@ -1,7 +1,6 @@
 """Creates the third-party environment that ``environment.factory`` names."""
 
 import importlib.metadata
-import inspect
 import re
 import shlex
 from collections.abc import Callable, Hashable, Mapping, Sequence
@@ -35,9 +34,10 @@ from camac_dra.environment.foreign.placements import (
     training_placement,
 )
 from camac_dra.environment.foreign.pool import InstancePool
-from camac_dra.migrations.simulators import installed_factory
+from camac_dra.migrations.simulators import renumbered_factory
 from camac_dra.utils.config.config_loader import ScriptPath, import_callable
 from camac_dra.utils.config.validation import plain
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
 from camac_dra.utils.imports import check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
@@ -208,7 +208,7 @@ class ForeignFactory:
     def batched(self) -> bool:
         """Whether the callable requires ``num_envs``, and the options leave it open."""
         try:
-            parameter = inspect.signature(self._load()).parameters.get("num_envs")
+            parameter = signature_of(self._load()).parameters.get("num_envs")
         except ConfigurationError, ValueError:  # `make` reports the first; compiled code has no signature
             return False
         required = parameter is not None and parameter.default is parameter.empty
@@ -241,13 +241,13 @@ class ForeignFactory:
             ) from error
 
     def _load(self) -> Callable[..., Any]:
+        check_importable(self.path, SETTING)  # before Gymnasium imports an id, or a path is renumbered
         if re.fullmatch(GYMNASIUM_ID, self.path):
-            check_importable(self.path, SETTING)  # Gymnasium imports the id's module and its entry point
             module = _REGISTERED_BY.get(self.path.partition("-")[0])
             name = self.path if module is None else f"{module}:{self.path}"
             return lambda **options: gymnasium.make(name, **options)
         try:
-            return import_callable(installed_factory(self.path, self.options), SETTING)
+            return renumbered_factory(self.path, self.options) or import_callable(self.path, SETTING)
         except ConfigurationError as error:
             _check_installed(self.path, error)
             raise FactoryError(str(error)) from error.__cause__

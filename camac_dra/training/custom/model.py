@@ -1,7 +1,6 @@
 """Builds the configuration and the trainable networks that `Trainer` needs for a user's model."""
 
 import copy
-import inspect
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -26,6 +25,7 @@ from camac_dra.training.algorithms.ppo import ActorCritic
 from camac_dra.training.custom.overrides import changes_outputs
 from camac_dra.utils.config.config_loader import as_dict, build_config, import_path
 from camac_dra.utils.config.validation import plain, shown, warn_once
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
 from camac_dra.utils.schema.topology import EdgeConfig, TopologyOptions
@@ -159,7 +159,7 @@ def warn_of_unused_hyperparameters(model: BaseModel, config: Config) -> None:
     """Warn if a `DQNAgent` was given hyperparameters for `update` that differ from the trainer's settings."""
     if not isinstance(model, DQNAgent):
         return
-    defaults = inspect.signature(DQNAgent).parameters
+    defaults = signature_of(DQNAgent).parameters
     own = DQNAgent.get_config(model)
     for name in DQNAgent._hyperparameters:
         section = "model" if name in ModelConfig.model_fields else "training"

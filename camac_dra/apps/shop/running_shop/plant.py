@@ -1,11 +1,11 @@
 """A running shop as a plant: a web service with ``GET URL/state`` and ``POST URL/starts``, or a class."""
 
-import inspect
 from typing import Any, Protocol
 
 from camac_dra.deployment.plants.http_client import HttpClient
 from camac_dra.deployment.plants.web import request_json
 from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, PlantError
 
 
@@ -52,7 +52,7 @@ def names_running_shop(plant: str) -> bool:
     if hasattr(factory, "state") and hasattr(factory, "start"):
         return True
     try:
-        inspect.signature(factory).bind("environment", "seed")
+        signature_of(factory).bind("environment", "seed")
     except TypeError, ValueError:
         return True
     return False

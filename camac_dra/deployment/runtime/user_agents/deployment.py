@@ -1,6 +1,5 @@
 """The decision loop with a user's agents, which also accounts for their messages and errors."""
 
-import inspect
 import logging
 import re
 from collections.abc import Callable, Mapping
@@ -20,7 +19,7 @@ from camac_dra.deployment.runtime.user_agents.message_ledger import MessageLedge
 from camac_dra.deployment.runtime.user_agents.output import write_output
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.utils.config.config_loader import import_callable, import_path
-from camac_dra.utils.customisation import accepts, warn_if_nothing_is_overridden
+from camac_dra.utils.customisation import accepts, signature_of, warn_if_nothing_is_overridden
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.base import DOTTED, shown
@@ -46,7 +45,7 @@ def load_agent_class(agent: str | Callable[..., Agent], *, has_model: bool) -> C
     if not (accepts(make_agent, *arguments) or accepts(make_agent, *arguments, bus=None)):
         raise ConfigurationError(
             f"--agent: the class is called as {kind.__name__}(agent_id, env, model), but it takes "
-            f"{inspect.signature(make_agent)}. Give its other arguments defaults"
+            f"{signature_of(make_agent)}. Give its other arguments defaults"
         )
     if not has_model and kind.act is Agent.act and kind.__init__ is Agent.__init__:
         raise ConfigurationError(
