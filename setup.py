@@ -31,7 +31,7 @@ TEST = [
     "pytest-timeout>=2.4",
     "pytest-cov>=7",
     "hypothesis>=6.100",
-    "import-linter>=2.5",
+    "import-linter>=2.18",
     "simpy>=4.1",
     *ONNX,
     *(requirement for extra in ENVIRONMENTS.values() for requirement in extra),

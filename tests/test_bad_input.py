@@ -247,7 +247,7 @@ COMMANDS = [
         "large.yaml: cannot be read: the file has 5242880 bytes, but the limit is 4194304",
     ),
     (["--config", "endless.yaml"], "endless.yaml: cannot be read: the path is not a regular file"),
-    (["--config", "a\0b.yaml"], "cannot be read: embedded null byte|no such file"),
+    (["--config", "a\0b.yaml"], "cannot be read: stat: embedded null character"),
     (["validate"], "the following arguments are required: FILE"),
     (
         ["--environment.num_agent", "3"],

@@ -1,6 +1,5 @@
 """The order in which agents take their turns within a step."""
 
-import itertools
 from collections.abc import Mapping, Sequence
 from typing import Literal, get_args
 
@@ -69,7 +68,7 @@ class Scheduler:
             warn_once(f"seed: has no effect with the order {order!r}, which draws nothing")
         self._rng = np.random.default_rng(seed)
         self._last_turn: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
-        self._turns = itertools.count(1)
+        self._turns = 0
 
     def schedule(
         self, agents: Sequence[str], *, priorities: Mapping[str, float] | None = None
@@ -109,5 +108,7 @@ class Scheduler:
             ready.sort(key=lambda agent: -ranks.get(agent, 0.0))
         chosen = ready[: self._slots]
         moved_back = chosen[:1] if chosen == ready else []  # rotate the first agent to the back
-        self._last_turn.update((agent, next(self._turns)) for agent in [*chosen, *moved_back])
+        for agent in (*chosen, *moved_back):
+            self._turns += 1
+            self._last_turn[agent] = self._turns
         return [(agent,) for agent in chosen]

@@ -158,8 +158,9 @@ class Deploy(Job):
 
     def summary(self) -> dict[str, Any]:
         """Wait for the deployment to finish and return its summary metrics."""
-        self.wait()
-        return json.loads((self.folder / "summary.json").read_text())
+        code, file = self.wait(), self.folder / "summary.json"
+        assert file.exists(), f"exit code {code}: {self.output()}"
+        return json.loads(file.read_text())
 
 
 def train_to_deploy(nodes: Nodes, node: int = 1) -> None:

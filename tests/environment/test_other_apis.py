@@ -303,4 +303,4 @@ def typed_nim() -> OnlyForTypeCheckers:  # noqa: F821
 
 
 def test_a_factory_may_be_annotated_with_a_name_that_is_not_imported():
-    assert ForeignFactory(f"{__name__}.typed_nim")(1, 0).agent_ids == tuple(Nim().possible_agents)
+    assert ForeignFactory(f"{__name__}.typed_nim")(1, 0).agent_ids == ["first", "second"]

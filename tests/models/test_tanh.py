@@ -44,7 +44,7 @@ USES = {
 
 
 @pytest.mark.slow
-@pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
+@pytest.mark.filterwarnings("ignore:.*torch.jit.* is not supported in Python 3.14")
 @pytest.mark.parametrize("use", USES)
 def test_fast_tanh_matches_torch(use, monkeypatch):
     monkeypatch.setattr(tanh, "_MKL_IS_FAST", False)

@@ -15,6 +15,7 @@ from camac_dra.utils.config.config_loader import SHIPPED, build_config
 RELEASED = Path(__file__).with_name("run_names.json")
 # The settings that a command had when its runs were stored, if they have been corrected since.
 RELEASED_SETTINGS = {
+    "simple_spread": {"environment.factory": "mpe2.simple_spread_v3.parallel_env"},
     "iot --size full": {
         "model.learning_rate": 0.004,
         "training.switch_cost": 0.0,
@@ -25,7 +26,7 @@ RELEASED_SETTINGS = {
         "training.num_epochs": None,
         "training.evaluation_interval": 20,
         "training.evaluation_episodes": 10,
-    }
+    },
 }
 
 

@@ -397,7 +397,7 @@ def seeds(setup: Setup) -> Any:
 
 @feature((1, STEPS))
 def restarted_environments(setup: Setup) -> Any:
-    calls = itertools.count()
+    calls = iter(range(10**6))
     setup.config.environment(env_config={"fails": lambda: 1 / (next(calls) - 1)})
     setup.config.fault_tolerance(restart_failed_sub_environments=True)
     results = setup.sample()

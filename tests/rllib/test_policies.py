@@ -1,6 +1,5 @@
 """Tests that `save_policies` either reproduces the algorithm's actions or names the unsupported setting."""
 
-import itertools
 import sys
 from collections.abc import Callable, Iterator
 from dataclasses import replace
@@ -150,7 +149,7 @@ def two_networks() -> AlgorithmConfig:
 
 
 def alternating_policies() -> AlgorithmConfig:
-    turns = itertools.cycle("aab")
+    turns = iter("aab" * 1000)
     return unscaled().multi_agent(policies={"a", "b"}, policy_mapping_fn=lambda *_, **__: next(turns))
 
 

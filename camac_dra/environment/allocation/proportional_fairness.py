@@ -8,6 +8,8 @@ If groups partly overlap, a primal-dual interior-point method first identifies t
 of those limits. Many environments and resources are solved in one batch.
 """
 
+from __future__ import annotations  # or a dataclass would load scipy.sparse
+
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any

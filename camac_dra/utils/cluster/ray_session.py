@@ -123,17 +123,17 @@ def _summarize_error(error: Exception) -> str:
 
 def _connect(address: str, files: Iterable[str], configs: Sequence[Config], code: Sequence[str]) -> str:
     """Connect to a cluster with Ray's standard authentication: the user's ``RAY_AUTH_MODE`` and token."""
-    from ray.exceptions import RayError
+    from ray.exceptions import AuthenticationError, RayError
 
     try:
         _check_address(address)
         return join_ray(address, files, configs, code)
     except CamacError:
         raise
-    except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: missing or wrong token
+    except (OSError, RuntimeError, ValueError, RayError) as error:
         sources = f"{TOKEN} or ~/{TOKEN_FILE}"
-        # A token problem is a plain ConnectionError from Ray; `_check_address` raises only its subclasses.
-        if type(error) is not ConnectionError:
+        # A plain ConnectionError from Ray may be a token problem too; `_check_address` raises its subclasses.
+        if type(error) not in (AuthenticationError, ConnectionError):
             hint = "Pass the HOST:PORT of a running cluster's head node, or pass 'auto'"
         elif has_token():
             hint = f"Check the address (HOST:PORT or auto), and that {sources} holds the cluster's token"

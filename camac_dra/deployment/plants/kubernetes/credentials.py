@@ -161,11 +161,11 @@ def _load_identity(tls: ssl.SSLContext, pem: bytes) -> None:
     The file is needed because the ssl module can read a key only from a file. On Linux the file is kept in
     memory. The program can therefore log in to the cluster and remove its quotas even when the disk is full.
     """
-    if hasattr(os, "memfd_create"):
-        with open(os.memfd_create("key"), "wb") as file:
+    if os.access("/dev/shm", os.W_OK):  # some builds of Python, such as conda-forge's, lack os.memfd_create
+        with tempfile.TemporaryFile(dir="/dev/shm") as file:
             file.write(pem)
             file.flush()
-            tls.load_cert_chain(f"/proc/self/fd/{file.name}", password="")
+            tls.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
         return
     with tempfile.TemporaryDirectory() as folder:  # Windows cannot reopen an open temporary file
         path = Path(folder) / "identity.pem"
