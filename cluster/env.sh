@@ -7,7 +7,7 @@ export RAY_AUTH_MODE=token
 export RAY_USAGE_STATS_ENABLED=0
 export RAY_USAGE_STATS_REPORT_URL=none
 
-# Ray serves a node's metrics to the whole network, without the token, and cannot bind them to loopback. Set 1 for Prometheus.
+# A node's metrics would open a port to the network: Ray cannot bind it to loopback. Set 1 for Prometheus.
 export RAY_enable_metrics_collection=0
 
 # With Ray's defaults, a node that is cut off for 30 s is declared dead 25 s after it reconnects, because TCP is still backing off.

@@ -35,7 +35,10 @@ pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
 
 TINY = "--config test --training.evaluation_time_limit 0"
 LITTLE_LEARNING = {"model": {"hidden_sizes": [8]}, "training": {"num_epochs": 1}}
-SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
+SCRAPE = """python -c '
+import sys, urllib3
+print(urllib3.request("GET", "http://10.77.0.1:8080", headers={"Authorization": sys.argv[1]}).data)
+' """
 COUNT_GPUS = f"""
 import ray
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -300,7 +303,9 @@ def test_deployed_agents_restart_elsewhere_when_their_node_is_lost(cluster):
         deploy.undisturbed()
         cluster.do("heal", 2)  # the old process returns, and must not act for its agents again
         deploy.undisturbed(20)
-        eventually(lambda: "ray_camac_dra_granted{" in cluster.run(1, SCRAPE)[1])
+        with_token = SCRAPE + '"Bearer $(cat ~/.ray/auth_token)"'
+        eventually(lambda: "ray_camac_dra_granted{" in cluster.run(1, with_token)[1])
+        assert "Forbidden" in cluster.run(1, SCRAPE + "none")[1]
         deploy.signal("TERM")
         summary = deploy.summary()
     assert summary["over_capacity"] == 0

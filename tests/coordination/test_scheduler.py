@@ -1,5 +1,6 @@
 """The order of turns, and its fairness over time."""
 
+import pickle
 from collections import Counter
 
 import pytest
@@ -100,3 +101,9 @@ def test_priority_order_is_descending_and_stable():
 def test_invalid_settings_and_priorities_are_rejected(build, message):
     with pytest.raises(ConfigurationError, match=message):
         build()
+
+
+def test_a_pickled_scheduler_continues_the_cycle():
+    scheduler = Scheduler("round_robin", slots=2)
+    scheduler.schedule(ABC)
+    assert names(pickle.loads(pickle.dumps(scheduler)).schedule(ABC)) == ["c", "a"]
