@@ -41,7 +41,7 @@ from camac_dra.training.algorithms.learner import (
 from camac_dra.training.algorithms.optimization import LearningScheduler, check_loss
 from camac_dra.utils.errors import TrainingDivergedError
 
-_MAX_CRITIC_ROWS = 2**18  # in one pass, which bounds the memory of its activations
+_MAX_CRITIC_ROWS = 2**12  # in one pass, so that its activations stay in the processor's cache
 VALUE_WEIGHT = 0.5  # weight of the value loss relative to the policy loss
 MIN_ADVANTAGE_STD = 1e-4  # in reward units; smaller variation is noise, and must not be amplified
 _TRAINED_PARTS = (*ACTING_PARTS, "value", "return_scaler")
