@@ -62,8 +62,9 @@ def rows_of_agent(
     """
     if not isinstance(observations, Mapping) or (team.channel.moving and senders is None):
         extra = ', senders=infos[agent]["neighbors"]' * team.channel.moving
+        missing = "the agent's senders too" if isinstance(observations, Mapping) else "them by agent id"
         raise ModelError(
-            "the policy reads the observations of an agent's neighbours. Pass them by agent id, as in "
+            f"the policy reads the observations of an agent's neighbours. Pass {missing}, as in "
             f"act(observations[agent], agent, neighbours=observations{extra})"
         )
     assert team.neighbours is not None
@@ -71,7 +72,10 @@ def rows_of_agent(
         observations = {str(agent): observation for agent, observation in observations.items()}
     if not observations.keys() <= team.indices.keys():
         unknown = next(agent for agent in observations if agent not in team.indices)
-        raise ModelError(f"neighbours has the key {unknown!r}, which is not one of the agents")
+        raise ModelError(
+            f"neighbours has the key {unknown!r}, which is not one of the agents. For another team, load the "
+            "policy with camac_dra.models.policy_loading.load_policy_for"
+        )
     slots = list(team.neighbours[index])
     if senders is not None:
         as_text = (
