@@ -6,7 +6,7 @@ Two roads cross, with one lane each way. A car drives on or brakes, and sees onl
 its last action. It hears the nearest cars. Two cars in one cell have crashed. The rules are those of the
 medium traffic junction of Sukhbaatar et al. (2016) and Singh et al. (2019).
 
-Expect a table after about four minutes, in which almost every episode of the trained cars is ``safe``, and
+Expect a table after about five minutes, in which almost every episode of the trained cars is ``safe``, and
 almost none of the row ``no_messages``. The cars then run as Ray actors.
 """
 
