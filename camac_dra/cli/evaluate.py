@@ -155,11 +155,11 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = make_display(quiet=args.quiet)
     title = f"Evaluating {policy.name} and its baselines"
     with (
-        baselines_in_background(config, names, 0 if address else workers) as background,
+        baselines_in_background(config, names, 0 if address else workers),
         evaluation_workers(workers, config, address, display),
         comparison_progress(display, title),
     ):
-        result = evaluate_against_baselines(policy, config, names, args.checkpoint, background=background)
+        result = evaluate_against_baselines(policy, config, names, args.checkpoint)
     show(result.table())  # print this first, since writing the files may fail
     for caveat in training_caveats:
         print(f"Note:        {caveat}")

@@ -31,10 +31,10 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     options = SessionOptions(display, address=cluster_address(args), trust=args.trust)
     with (
         Experiment.resume(resumable_path(args.path), overrides, options) as experiment,
-        start_baselines(experiment.config, options.address) as background,
+        start_baselines(experiment.config, options.address),
     ):
         request = deployment_request(args)
-        code = train_and_evaluate(experiment, display, background, request)
+        code = train_and_evaluate(experiment, display, request)
     if options.address:
         print_location(experiment.run.path)
     return code

@@ -31,7 +31,6 @@ from camac_dra.utils.errors import ConfigurationError
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
-    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
@@ -69,7 +68,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         )
     with ExitStack() as stack:
         if args.storage is None:  # start the baselines before torch loads, which takes seconds
-            background = stack.enter_context(start_baselines(config, address))
+            stack.enter_context(start_baselines(config, address))
         display = prepare_session(quiet=args.quiet)
         from camac_dra.training.experiment import Experiment, SessionOptions
         from camac_dra.training.persistence.storage import stored
@@ -79,22 +78,22 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         options = SessionOptions(display, address=address)
         if args.storage is None:
             experiment = stack.enter_context(Experiment.start(config, options))
-            code = train_and_evaluate(experiment, display, background, request)
+            code = train_and_evaluate(experiment, display, request)
             url = None
         else:
             run = stack.enter_context(stored(config, args.storage))
             experiment = stack.enter_context(Experiment.begin_or_resume(run.config, options, run.changes))
-            background = stack.enter_context(start_baselines(experiment.config, address))
+            stack.enter_context(start_baselines(experiment.config, address))
             # The resume command would not upload.
             experiment.loop.resume_command = resume_command(sys.argv[1:], address)
-            code = train_and_evaluate(experiment, display, background, request)
+            code = train_and_evaluate(experiment, display, request)
             url = run.url
     if address or args.storage:
         print_location(experiment.run.path, url)
     return code
 
 
-def start_baselines(config: Config, address: str | None) -> AbstractContextManager[BaselineProcess | None]:
+def start_baselines(config: Config, address: str | None) -> AbstractContextManager[object]:
     """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
@@ -164,7 +163,6 @@ def show_results(experiment: Experiment, comparison: ComparisonResult, deployed:
 def train_and_evaluate(
     experiment: Experiment,
     display: Display,
-    background: BaselineProcess | None,
     request: Request | None = None,
     *,
     show: Callable[[Experiment, ComparisonResult, Deployed | None], None] = show_results,
@@ -184,7 +182,7 @@ def train_and_evaluate(
         if deployed.learned is not None:
             print(deploy.format_learned_line(deployed))
         return deploy.deployment_exit_code(deployed)
-    show(experiment, _compare(experiment, deployed, display, background), deployed)
+    show(experiment, _compare(experiment, deployed, display), deployed)
     if (advice := experiment.advice_to_continue()) is not None:
         print(f"\n{advice}")
     return 0
@@ -210,9 +208,7 @@ def _deploy(experiment: Experiment, request: Request, display: Display) -> Deplo
     return deployed
 
 
-def _compare(
-    experiment: Experiment, deployed: Deployed | None, display: Display, background: BaselineProcess | None
-) -> ComparisonResult:
+def _compare(experiment: Experiment, deployed: Deployed | None, display: Display) -> ComparisonResult:
     from camac_dra.training.evaluation.progress import comparison_progress
     from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 
@@ -224,9 +220,7 @@ def _compare(
     names = select_heuristics(experiment.config)
     appendix = [] if deployed is None else [deployed.section()]
     with comparison_progress(display, experiment.loop.task.describe_comparison(names)):
-        return experiment.evaluate_against_baselines(
-            names, learning=learning, background=background, appendix=appendix
-        )
+        return experiment.evaluate_against_baselines(names, learning=learning, appendix=appendix)
 
 
 def format_run_summary(experiment: Experiment) -> str:

@@ -28,7 +28,6 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_references, write_verdicts
@@ -394,7 +393,6 @@ class Experiment:
         heuristics: Sequence[str],
         *,
         learning: RequestPolicy | None = None,
-        background: BaselineProcess | None = None,
         appendix: Sequence[PageSection] = (),
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
@@ -407,14 +405,13 @@ class Experiment:
             heuristics: the names of the heuristics to run.
             learning: the policy to evaluate with online learning. By default, it is built from the
                 checkpoint.
-            background: the process that `baselines_in_background` started for this run, if any.
             appendix: further sections of the report.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
         with spread_over(self.algorithm, self.config):
             comparison = evaluate_against_baselines(
-                policy, self.config, heuristics, self.run.path, learning=learning, background=background
+                policy, self.config, heuristics, self.run.path, learning=learning
             )
         begin_stage("report")
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
@@ -428,7 +425,7 @@ class Experiment:
             write_verdicts(verdicts, self.run.path)
             steps = [0, self.algorithm.counters.env_steps]
             rivals = [verdict.baseline for verdict in verdicts]
-            write_references(self.loop.task, rivals, self.run.path, steps, background)
+            write_references(self.loop.task, rivals, self.run.path, steps)
         return comparison
 
     def write_report(

@@ -43,11 +43,8 @@ _limit: ContextVar[TimeLimit | None] = ContextVar("limit", default=None)
 def time_limit(seconds: float) -> Iterator[TimeLimit]:
     """Limit the block to ``seconds``, or to the remainder of the enclosing limit if that is shorter."""
     limit = TimeLimit(time.monotonic() + seconds, _limit.get())
-    token = _limit.set(limit)
-    try:
+    with _limit.set(limit):
         yield limit
-    finally:
-        _limit.reset(token)
 
 
 def seconds_left() -> float:

@@ -228,8 +228,8 @@ def test_background_results_equal_computed_ones(
     with baselines_in_background(config, names) as background:
         assert background._child.process.wait(120) == 0
         background._reader.join(120)
-        assert plain(run_baselines(config, names, background)) == expected
-        assert repr(baseline_result(validation, config, background)) == repr(curve)
+        assert plain(run_baselines(config, names)) == expected
+        assert repr(baseline_result(validation, config)) == repr(curve)
         assert background.result(validation, config.with_value("training.evaluation_seed", 5)) is None
 
 
@@ -251,7 +251,8 @@ def test_lost_process_is_replaced_by_computing_in_place(
     monkeypatch.setattr(baselines, "MIN_BACKGROUND_CELLS", 0)
     with baselines_in_background(config, NAMES) as background:
         psutil.Process(background.pid).kill()
-        assert plain(run_baselines(config, NAMES, background)) == plain(run_baselines(config, NAMES))
+        replaced = plain(run_baselines(config, NAMES))
+    assert replaced == plain(run_baselines(config, NAMES))
 
 
 @pytest.mark.slow

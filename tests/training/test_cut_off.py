@@ -140,7 +140,7 @@ def test_spare_episodes_of_the_last_batch_do_not_count(tmp_path: Path) -> None:
 def test_a_scenarios_cut_off_data_qualify_the_verdict() -> None:
     short = {"environment.max_episode_length": 2, "training.evaluation_episodes": 2}
     task = task_for(build_config("manufacturing", short))
-    comparison = task.compare(task.heuristics()["random"](), ["fifo"], "RUN", None, None)
+    comparison = task.compare(task.heuristics()["random"](), ["fifo"], "RUN", None)
     assert comparison.verdict.phrase.endswith("in episodes that were cut off")
     warning = task.describe_cut_off([{"cut_off": 0.25}, {"cut_off": 0.0}], "episodes")
     assert "1 of 2 episodes end with up to 25.0 % of their data unplayed" in warning

@@ -46,7 +46,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def compared(config: Config, *rules: str) -> Any:
-    return task_for(config).compare(FirstInFirstOut(), rules, "RUN", None, None)
+    return task_for(config).compare(FirstInFirstOut(), rules, "RUN", None)
 
 
 @pytest.mark.slow
@@ -64,7 +64,7 @@ def test_the_interval_pairs_the_results_of_each_shop(config: Config) -> None:
 
 def test_another_metric_takes_the_place_of_the_gap(config: Config) -> None:
     config = config.with_value("environment.dynamics.kind", f"{__name__}.FirstOrderShop")
-    comparison = task_for(config).compare(ShortestTime(), ["mwkr", "fifo"], "RUN", None, None)
+    comparison = task_for(config).compare(ShortestTime(), ["mwkr", "fifo"], "RUN", None)
     verdict = comparison.verdict
     assert (verdict.rival, verdict.unit, verdict.sample) == ("fifo", "in delay", "shop")
     assert verdict.lead == pytest.approx(-2.0 / 3.0)

@@ -94,7 +94,7 @@ def furnace(tmp_path: Path) -> Config:
 
 
 def compared(config: Config, policy: Heuristic, *rules: str) -> Any:
-    return task_for(config).compare(policy, rules, "RUN", None, None)
+    return task_for(config).compare(policy, rules, "RUN", None)
 
 
 def test_the_metric_decides_the_rival_and_the_verdict(furnace: Config) -> None:

@@ -106,7 +106,7 @@ class Race(Task):
     def score(self, policy, num_episodes, seed, champion=None, *, isolated=False):
         return {"laps": 3.0}, 42.0
 
-    def compare(self, policy, heuristics, run, learning, background):
+    def compare(self, policy, heuristics, run, learning):
         return Laps()
 
     def baselines(self):

@@ -7,7 +7,6 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.evaluation.allocation.allocation_result import Comparison
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     Reference,
@@ -71,7 +70,6 @@ def evaluate_against_baselines(
     run: object = "RUN",
     *,
     learning: RequestPolicy | None = None,
-    background: BaselineProcess | None = None,
 ) -> ComparisonResult:
     """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
@@ -84,13 +82,12 @@ def evaluate_against_baselines(
         heuristics: the names of the heuristics to run, in order.
         run: the policy's run directory. It appears in the commands that the results suggest to the user.
         learning: the policy to evaluate with online learning. By default, it is built from ``policy``.
-        background: the process that `baselines_in_background` started for this configuration, if any.
 
     Raises:
         ConfigurationError: the episodes need more memory or time than is available.
     """
     check_requirements(config, estimate_evaluation)
-    return task_for(config).compare(policy, heuristics, str(run), learning, background)
+    return task_for(config).compare(policy, heuristics, str(run), learning)
 
 
 def held_out_measures(

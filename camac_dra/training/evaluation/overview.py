@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import get_args
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import MIN_POINTS, PREVIEWS
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.tasks import task_for
@@ -80,13 +79,7 @@ def write_verdicts(verdicts: Sequence[Verdict], folder: Path) -> None:
         events.add_text("verdict", " ".join(verdict.text() for verdict in verdicts))
 
 
-def write_references(
-    task: Task,
-    rules: Sequence[str],
-    run: Path,
-    steps: Sequence[int],
-    background: BaselineProcess | None = None,
-) -> None:
+def write_references(task: Task, rules: Sequence[str], run: Path, steps: Sequence[int]) -> None:
     """Log the validation metrics of the baselines ``rules`` to TensorBoard, if the task provides them.
 
     The same results are logged at each of ``steps``, so they appear as horizontal reference lines next to the
@@ -99,15 +92,13 @@ def write_references(
         for earlier in run.glob(f"best_{kind}_*"):
             shutil.rmtree(earlier, ignore_errors=True)
     for rule in rules:
-        _write_reference(task, rule, run, steps, background)
+        _write_reference(task, rule, run, steps)
 
 
-def _write_reference(
-    task: Task, rule: str, run: Path, steps: Sequence[int], background: BaselineProcess | None
-) -> None:
+def _write_reference(task: Task, rule: str, run: Path, steps: Sequence[int]) -> None:
     try:
         with time_limit(task.config.training.evaluation_time_limit):
-            metrics = task.rival_metrics(rule, background)
+            metrics = task.rival_metrics(rule)
     except OutOfTimeError:
         return
     if metrics is None:

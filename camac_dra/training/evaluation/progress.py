@@ -8,7 +8,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING
 
@@ -43,7 +43,7 @@ class _Tracker:
         with self._lock:
             self._show(self.share, self.name)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         self._stopped.set()
         self._thread.join()
 
@@ -85,23 +85,15 @@ def validation_progress(display: Display, done: int, restore: Callable[[], None]
 @contextmanager
 def _tracked(show: Callable[[float, str], None]) -> Iterator[None]:
     """Call ``show`` regularly with the finished share of the block's evaluation, and the current stage."""
-    tracker = _Tracker(show)
-    token = _tracker.set(tracker)
-    try:
+    with closing(_Tracker(show)) as tracker, _tracker.set(tracker):
         yield
-    finally:
-        _tracker.reset(token)
-        tracker.stop()
 
 
 @contextmanager
 def unreported() -> Iterator[None]:
     """Ignore the progress that the block reports."""
-    token = _tracker.set(None)
-    try:
+    with _tracker.set(None):
         yield
-    finally:
-        _tracker.reset(token)
 
 
 def expect_stages(count: int) -> None:

@@ -31,8 +31,7 @@ def run_main_job() -> int:
     config = build_config(MAIN_JOB)
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
-    names = select_heuristics(config)
-    with baselines_in_background(config, names) as background:
+    with baselines_in_background(config, select_heuristics(config)):
         display = prepare_session(quiet=False)
         display.shows_remarks = False
         from camac_dra.deployment.runtime.deploy import Request
@@ -42,7 +41,7 @@ def run_main_job() -> int:
         with Experiment.start(config, SessionOptions(display)) as experiment:
             request = Request(None, options=Options(agents_per_actor=None))
             show = partial(_show_result, display=display)
-            return train_and_evaluate(experiment, display, background, request, show=show)
+            return train_and_evaluate(experiment, display, request, show=show)
 
 
 def _show_result(

@@ -15,7 +15,7 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     selection_seed,
 )
-from camac_dra.training.evaluation.workers.spreading import Planned, current_queue, offload
+from camac_dra.training.evaluation.workers.spreading import Planned, offload
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left, time_limit
 
@@ -32,10 +32,8 @@ OPTIMUM = BaselineJob("")
 """The computation of the optimum of the held-out episodes."""
 
 
-def plan_job(job: BaselineJob, config: Config) -> Planned[Result]:
-    """Plan `run_job`. A worker may compute the result, but only this process uses the cache."""
-    if current_queue() is None or is_cached(job, config):
-        return partial(run_job, job, config)
+def offload_job(job: BaselineJob, config: Config) -> Planned[Result]:
+    """Plan an uncached job. A worker may compute the result, but only this process uses the cache."""
     file = _cache_file(job, config)
     planned = offload(partial(_compute, job, config), is_complete)
     return lambda: _cached(planned(), file, job, config)

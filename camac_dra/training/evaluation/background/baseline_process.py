@@ -11,6 +11,7 @@ import threading
 import warnings
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing, suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any
 
@@ -52,15 +53,6 @@ class _Delivery:
     result: Result
     records: list[logging.LogRecord]
     warnings: list[tuple[str, type[Warning], str, int]]  # message, category, file and line
-
-
-@dataclass(frozen=True)
-class _Progress:
-    """The child's message that it has begun or ended a job. A job that failed has no delivery."""
-
-    job: BaselineJob
-    is_over: bool = False
-    delivery: _Delivery | None = None
 
 
 class BaselineProcess:
@@ -134,29 +126,28 @@ class BaselineProcess:
 
     def _exchange(self, request: _Request) -> None:
         """Send the request, and record the child's progress until it exits."""
-        try:
-            with closing(self._child), suppress(OSError):
-                self._child.send(request)
-                while True:
-                    self._record(self._child.receive())
-        finally:
-            with self._changed:
-                self.current_job = None
-                self._changed.notify_all()
+        with closing(self._child), suppress(OSError):
+            self._child.send(request)
+            while True:
+                self.current_job = job = self._child.receive()
+                try:
+                    if (delivery := self._child.receive()) is not None:
+                        self._deliveries[job] = delivery
+                finally:
+                    with self._changed:
+                        self.current_job = None
+                        self._changed.notify_all()
 
-    def _record(self, progress: _Progress) -> None:
-        with self._changed:
-            self.current_job = None if progress.is_over else progress.job
-            if progress.delivery is not None:
-                self._deliveries[progress.job] = progress.delivery
-            self._changed.notify_all()
+
+BACKGROUND: ContextVar[BaselineProcess | None] = ContextVar("baselines", default=None)
+"""The process of the enclosing `baselines_in_background` block, if it has one."""
 
 
 # The child
 
 
 def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
-    """Receive a `_Request`, and send the `_Progress` of its jobs."""
+    """Receive a `_Request`, and send each job as it begins, and then its `_Delivery` or None."""
     request: _Request = receive()
     logging.getLogger("camac_dra").setLevel(request.log_level)
     log = LogCollector("")
@@ -166,10 +157,10 @@ def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
         for job in _work_order(request.jobs, results):
             if not is_wanted(job, request.config):
                 continue
-            send(_Progress(job))
+            send(job)
             if (delivery := _attempt(job, request.config, log)) is not None:
                 results[job] = delivery.result
-            send(_Progress(job, is_over=True, delivery=delivery))
+            send(delivery)
 
 
 def _work_order(jobs: Sequence[BaselineJob], results: dict[BaselineJob, Result]) -> Iterator[BaselineJob]:

@@ -17,7 +17,6 @@ from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import CUSTOM_AUCTION_CAVEAT, Heuristic, RequestPolicy, heuristics_of
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, is_wanted
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
 from camac_dra.training.evaluation.curve_budget import BUILT_IN_BUDGET
 from camac_dra.training.evaluation.curve_selection import CurveSelection
 from camac_dra.training.evaluation.episodes import (
@@ -147,12 +146,7 @@ class AllocationTask(Task):
         return f"on {count} resource{'s' * (count > 1)}"
 
     def compare(
-        self,
-        policy: RequestPolicy,
-        heuristics: Sequence[str],
-        run: str,
-        learning: RequestPolicy | None,
-        background: BaselineProcess | None,
+        self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
     ) -> Comparison:
         """Compare a policy with the ``heuristics`` and the optimum.
 
@@ -176,7 +170,7 @@ class AllocationTask(Task):
         untrained = self._plan_untrained(policy) if has_untrained else []
         results = [trained()]
         with time_limit(seconds):
-            planned = plan_baselines(self, heuristics, background)
+            planned = plan_baselines(self, heuristics)
             if learning is not None:
                 begin_stage(LEARNING)
                 dispatch()
@@ -292,7 +286,7 @@ class AllocationTask(Task):
         check_requirements(self.config, estimate_evaluation)
         random = self.heuristics()["random"]()
         others = [name for name in self.default_heuristics() if name != random.name]
-        return self.compare(random, others, "RUN", learning=None, background=None).to_dict()
+        return self.compare(random, others, "RUN", learning=None).to_dict()
 
     def audit(self) -> DataAudit:
         """Compare the configuration's test data with its training data."""
@@ -311,12 +305,12 @@ class AllocationTask(Task):
         """Return the optimum, followed by the heuristics."""
         return [OPTIMUM, *map(BaselineJob, dict.fromkeys(heuristics))]
 
-    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
+    def rival_metrics(self, name: str) -> dict[str, float] | None:
         """Evaluate the heuristic called ``name`` on the validation episodes."""
         job = BaselineJob(name, validation=True)
         if not is_wanted(job, self.config):
             return None
-        result = baseline_result(job, self.config, background)
+        result = baseline_result(job, self.config)
         assert isinstance(result, EvaluationResult)
         return {**result.means(), "score": self._checkpoint_score(result)}
 

@@ -5,8 +5,14 @@ from dataclasses import dataclass
 from functools import partial
 
 from camac_dra.training.evaluation.background.baseline_cache import Result
-from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob, plan_job, run_job
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.background.baseline_jobs import (
+    OPTIMUM,
+    BaselineJob,
+    is_cached,
+    offload_job,
+    run_job,
+)
+from camac_dra.training.evaluation.background.baseline_process import BACKGROUND
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
 from camac_dra.training.evaluation.progress import begin_stage
 from camac_dra.training.evaluation.tasks.task import Task
@@ -28,28 +34,25 @@ class BaselineResults:
     by_name: dict[str, EvaluationResult]  # also holds the heuristics that the task has added
 
 
-def plan_baselines(
-    task: Task, names: Sequence[str], background: BaselineProcess | None = None
-) -> Planned[BaselineResults]:
+def plan_baselines(task: Task, names: Sequence[str]) -> Planned[BaselineResults]:
     """Plan the named heuristics and the optimum, on the held-out episodes.
 
     The task's `Task.baseline_jobs` run in order, and share the active time limit. A job that the
-    ``background`` process is working on is postponed, so that both processes stay busy.
+    background process is working on is postponed, so that both processes stay busy.
     """
-    planned = {
-        job: (
-            partial(baseline_result, job, task.config, background)
-            if background is not None and (current_queue() is None or background.has_begun(job))
-            else plan_job(job, task.config)
-        )
-        for job in task.baseline_jobs(names)
-    }
-    return partial(_collect, planned, names, background)
+    return partial(_collect, {job: _plan(job, task.config) for job in task.baseline_jobs(names)}, names)
 
 
-def _collect(
-    planned: Mapping[BaselineJob, Planned[Result]], names: Sequence[str], background: BaselineProcess | None
-) -> BaselineResults:
+def _plan(job: BaselineJob, config: Config) -> Planned[Result]:
+    background = BACKGROUND.get()
+    has_begun = background is not None and background.has_begun(job)
+    if current_queue() is None or has_begun or is_cached(job, config):
+        return partial(baseline_result, job, config)
+    return offload_job(job, config)
+
+
+def _collect(planned: Mapping[BaselineJob, Planned[Result]], names: Sequence[str]) -> BaselineResults:
+    background = BACKGROUND.get()
     jobs = list(planned)
     pending = list(jobs)
     done: dict[BaselineJob, Result] = {}
@@ -74,11 +77,12 @@ def _collect(
     )
 
 
-def baseline_result(job: BaselineJob, config: Config, background: BaselineProcess | None = None) -> Result:
-    """Return the result of one job from the ``background`` process, from the cache, or computed here.
+def baseline_result(job: BaselineJob, config: Config) -> Result:
+    """Return the result of one job from the background process, from the cache, or computed here.
 
     Raises:
         OutOfTimeError: the active time limit is exceeded.
     """
+    background = BACKGROUND.get()
     result = None if background is None else background.result(job, config)
     return run_job(job, config) if result is None else result

@@ -4,12 +4,12 @@ The baselines do not depend on the trained policy, so they are cached and can be
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS
 from camac_dra.training.evaluation.background.baseline_cache import uses_own_code
 from camac_dra.training.evaluation.background.baseline_jobs import is_cached
-from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
+from camac_dra.training.evaluation.background.baseline_process import BACKGROUND, BaselineProcess
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.requirements import estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -28,7 +28,7 @@ def baselines_in_background(
 ) -> Iterator[BaselineProcess | None]:
     """Compute the optimum and the named heuristics in another process, which ends with the block.
 
-    Pass the yielded value to `evaluate_against_baselines`. It is None if the results are cached, the run is
+    Comparisons in the block use its results. No process starts if the results are cached, the run is
     tiny, the baselines need much memory or the user's own code, or this process and its ``local_workers``
     leave no core free.
     """
@@ -38,10 +38,7 @@ def baselines_in_background(
         is_tiny = _run_cells(config, len(jobs)) < MIN_BACKGROUND_CELLS
         if not is_tiny and not all(is_cached(job, config) for job in jobs):
             process = BaselineProcess.start(config, jobs)
-    if process is None:
-        yield None
-        return
-    with closing(process):
+    with BACKGROUND.set(process), nullcontext() if process is None else closing(process):
         yield process
 
 

@@ -16,7 +16,6 @@ from camac_dra.utils.errors import ConfigurationError
 if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
-    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.third_party.competition import Champion, CompetitiveComparison
     from camac_dra.utils.schema import Config
 
@@ -69,18 +68,13 @@ class CompetitiveTask(ThirdPartyTask):
         return super().describe_progress(None, validation)
 
     def compare(
-        self,
-        policy: RequestPolicy,
-        heuristics: Sequence[str],
-        run: str,
-        learning: RequestPolicy | None,
-        background: BaselineProcess | None,
+        self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
     ) -> CompetitiveComparison:
         """Compare a trained policy with the baselines, by each side's results against random play."""
         from camac_dra.training.evaluation.third_party.competition import compare_sides
 
         expect_stages(3 + len(self._tested.baselines))  # against random play
-        self_play = super().compare(policy, heuristics, run, learning, background)
+        self_play = super().compare(policy, heuristics, run, learning)
         return compare_sides(self._trained(policy), self_play, self._tested, self._pretrained(policy, run))
 
     def baselines(self) -> dict[str, Any]:

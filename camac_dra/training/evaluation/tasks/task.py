@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from camac_dra.models.acting import JointPolicy
     from camac_dra.models.team import PolicyMapping
     from camac_dra.training.evaluation.background.baseline_jobs import BaselineJob
-    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.utils.schema import Config
@@ -204,12 +203,7 @@ class Task(ABC):
 
     @abstractmethod
     def compare(
-        self,
-        policy: RequestPolicy,
-        heuristics: Sequence[str],
-        run: str,
-        learning: RequestPolicy | None,
-        background: BaselineProcess | None,
+        self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
     ) -> ComparisonResult:
         """Compare a policy with the baselines on the held-out episodes; see `evaluate_against_baselines`."""
 
@@ -260,7 +254,7 @@ class Task(ABC):
         """Return the noun for the baseline ``name`` in TensorBoard."""
         return "rule"
 
-    def rival_metrics(self, name: str, background: BaselineProcess | None) -> dict[str, float] | None:
+    def rival_metrics(self, name: str) -> dict[str, float] | None:
         """Return a baseline's metrics and ``score`` on the validation episodes, or None if unsupported.
 
         Raises:

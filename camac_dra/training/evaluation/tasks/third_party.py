@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.models.acting import JointPolicy
     from camac_dra.models.team import PolicyMapping
-    from camac_dra.training.evaluation.background.baseline_process import BaselineProcess
     from camac_dra.training.evaluation.third_party.competition import Champion
     from camac_dra.training.evaluation.third_party.third_party_result import ForeignComparison
 
@@ -229,12 +228,7 @@ class ThirdPartyTask(Task):
         return f"of {environment.factory}" + (f" ({name})" if name else "")
 
     def compare(
-        self,
-        policy: RequestPolicy,
-        heuristics: Sequence[str],
-        run: str,
-        learning: RequestPolicy | None,
-        background: BaselineProcess | None,
+        self, policy: RequestPolicy, heuristics: Sequence[str], run: str, learning: RequestPolicy | None
     ) -> ForeignComparison:
         """Compare a policy with random actions, ``environment.baselines`` and its starting weights."""
         from camac_dra.training.evaluation.third_party.foreign import compare_foreign

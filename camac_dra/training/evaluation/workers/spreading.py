@@ -50,12 +50,8 @@ def spreading(
         return
     from camac_dra.training.evaluation.workers.job_queue import JobQueue  # loads Ray
 
-    with closing(JobQueue(num_workers, actors, min_seconds)) as queue:
-        token = _queue.set(queue)
-        try:
-            yield
-        finally:
-            _queue.reset(token)
+    with closing(JobQueue(num_workers, actors, min_seconds)) as queue, _queue.set(queue):
+        yield
 
 
 def current_queue() -> JobQueue | None:
