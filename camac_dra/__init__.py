@@ -1,6 +1,7 @@
 """CAMAC-DRA: multi-agent training and coordination for distributed resource allocation, on Ray."""
 
 import time as _time
+from importlib import import_module as _import_module
 
 from camac_dra.migrations.stored_names import register_stored_names as _register_stored_names
 
@@ -9,3 +10,12 @@ _IMPORT_TIME = _time.time()  # source files that change later may differ from th
 __version__ = "0.5.0"
 
 _register_stored_names()
+
+__all__ = ["Run", "open_run", "train"]
+
+
+def __getattr__(name: str) -> object:
+    """Load the names of `camac_dra.api` on first use, since they import torch and Ray."""
+    if name not in __all__:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(_import_module(f"{__name__}.api"), name)

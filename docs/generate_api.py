@@ -14,6 +14,7 @@ FOLDER = ROOT / "docs" / "api"
 LINE_LENGTH = 110
 
 PAGES = {
+    "runs": ("api",),
     "environment": ("environment", "environment.allocation", "environment.dynamics", "environment.foreign"),
     "models": ("models", "models.heuristics"),
     "training": ("training",),

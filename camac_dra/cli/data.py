@@ -1,16 +1,16 @@
 """The options ``--data`` and ``--schedule``: a scenario's own input, and a job shop's output."""
 
 import os
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Collection, Mapping
 from itertools import chain
 from typing import Any
 
-from camac_dra.cli.order_flags import OPTIONS, ORDER_FLAGS, TEST_OPTIONS, with_order_flags
+from camac_dra.cli.order_flags import ORDER_FLAGS, with_order_flags
 from camac_dra.cli.output import print_sentences
 from camac_dra.utils.command_line import output_option, path_option
-from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
 
 DATA = {
     "--data": path_option(
@@ -40,56 +40,17 @@ def with_data(
     """Return ``config`` with the file at ``path`` as its test data, and also as training data if it trains.
 
     ``flags`` say how to read a file of orders; see `order_flags`.
-    A configuration that ``is_stored`` in a run keeps its sizes, unless it gets new data or settings.
+    The sizes then follow the data; see `with_data_sizes`.
 
     Raises:
         ConfigurationError: the scenario takes no file, or the data would undo one of the ``overrides``.
         TraceError: the file is malformed or too large.
     """
-    from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
+    from camac_dra.training.data_sizes import dotted_names, with_data_sizes
 
-    scenario = dynamics_class(config.environment)
-    settings = list(_dotted_names(overrides))
-    chosen = config if path is None else _select_file(config, path, flags or {}, settings, trains=trains)
-    if not is_stored or path is not None or any(name.startswith("environment") for name in settings):
-        chosen = make_room_for_data(chosen, settings, trains=trains)
-    played = chosen if trains else chosen.held_out()
-    _refuse_unused_options(chosen, settings, trains=trains)
-    if not scenario.data_sizes(played.environment):
-        return chosen
-    fitted = fit_run_to_data(played)
-    for setting in settings:
-        used = chosen if setting.startswith(TEST_OPTIONS) else fitted
-        if plain(used.value_at(setting)) != plain(config.value_at(setting)):
-            raise ConfigurationError(
-                f"--{setting}: would have no effect, because the scenario's data decide it. Select the data "
-                f"with --data, and filter the test data under {TEST_OPTIONS}"
-            )
-    return fitted if trains else chosen
-
-
-def _dotted_names(overrides: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the overrides' dotted names. A section that holds the scenario's options yields its entries."""
-    for setting, value in overrides.items():
-        if not f"{TEST_OPTIONS}.".startswith(f"{setting}."):
-            yield setting
-        elif isinstance(value, Mapping):
-            yield from _dotted_names({f"{setting}.{name}": entry for name, entry in value.items()})
-
-
-def _refuse_unused_options(config: Config, settings: Collection[str], *, trains: bool) -> None:
-    from camac_dra.environment.dynamics_api import dynamics_class
-
-    problem = config.environment
-    dynamics = dynamics_class(problem)
-    for name in dynamics.unused_options(problem.held_out()):
-        is_trained_with = trains and name not in dynamics.unused_options(problem)
-        for section in (TEST_OPTIONS,) if is_trained_with else (TEST_OPTIONS, OPTIONS):
-            if f"{section}.{name}" in settings:
-                raise ConfigurationError(
-                    f"--{section}.{name}: would have no effect, because it describes generated data. Remove "
-                    f"it, or the file that --data or {TEST_OPTIONS} selects"
-                )
+    settings = list(dotted_names(overrides))
+    chosen = None if path is None else _select_file(config, path, flags or {}, settings, trains=trains)
+    return with_data_sizes(config, overrides, chosen, trains=trains, is_stored=is_stored)
 
 
 def _select_file(

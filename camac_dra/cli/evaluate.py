@@ -119,11 +119,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.checkpoints import checkpoint_name
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-    from camac_dra.training.evaluation.progress import comparison_progress
+    from camac_dra.training.evaluation.comparison import run_evaluation
     from camac_dra.training.evaluation.tasks import task_for
-    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
-    from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
+    from camac_dra.training.evaluation.tasks.baselines import select_heuristics
     from camac_dra.utils.reporting.progress import make_display, show
 
     _check_outputs(args)
@@ -153,13 +151,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     names = [name for name in names if name != policy.name]
     print_data_notes(config, trains=False)
     display = make_display(quiet=args.quiet)
-    title = f"Evaluating {policy.name} and its baselines"
-    with (
-        baselines_in_background(config, names, 0 if address else workers),
-        evaluation_workers(workers, config, address, display),
-        comparison_progress(display, title),
-    ):
-        result = evaluate_against_baselines(policy, config, names, args.checkpoint)
+    result = run_evaluation(policy, config, names, args.checkpoint, display, workers, address)
     show(result.table())  # print this first, since writing the files may fail
     for caveat in training_caveats:
         print(f"Note:        {caveat}")

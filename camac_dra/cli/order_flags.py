@@ -8,6 +8,7 @@ from typing import Any
 from camac_dra.utils.command_line import option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
 
 ORDER_FLAGS = {
     "--columns": option(
@@ -34,8 +35,7 @@ ORDER_FLAGS = {
         "Read the working hours and local dates in this zone, as in Europe/Berlin, with its clock changes.",
     ),
 }
-OPTIONS = "environment.dynamics.options"
-TEST_OPTIONS = f"{OPTIONS}.evaluation"
+
 _NAMES = tuple(name.removeprefix("--") for name in ORDER_FLAGS)
 
 

@@ -6,7 +6,7 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
 from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resumable_path
-from camac_dra.cli.train import DEPLOYMENT, deployment_request, start_baselines, train_and_evaluate
+from camac_dra.cli.train import DEPLOYMENT, deployment_request, train_and_evaluate
 from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.errors import ConfigurationError
@@ -26,6 +26,7 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             "original training command, including --storage"
         )
     display = prepare_session(quiet=args.quiet)
+    from camac_dra.training.evaluation.tasks.baselines import start_baselines
     from camac_dra.training.experiment import Experiment, SessionOptions
 
     options = SessionOptions(display, address=cluster_address(args), trust=args.trust)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack
+from contextlib import ExitStack
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
-    from camac_dra.utils.schema import Config
 
 DEPLOYED = "deployed"  # the log folder of --deploy, inside the run
 DEPLOYMENT = {
@@ -66,6 +65,8 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             "--storage: this option and --training.output_dir both set the output folder. "
             "Pass only one of them"
         )
+    from camac_dra.training.evaluation.tasks.baselines import start_baselines
+
     with ExitStack() as stack:
         if args.storage is None:  # start the baselines before torch loads, which takes seconds
             stack.enter_context(start_baselines(config, address))
@@ -91,14 +92,6 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if address or args.storage:
         print_location(experiment.run.path, url)
     return code
-
-
-def start_baselines(config: Config, address: str | None) -> AbstractContextManager[object]:
-    """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
-    from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
-
-    local_workers = 0 if address else config.training.num_workers + config.training.num_learners
-    return baselines_in_background(config, select_heuristics(config), local_workers)
 
 
 def run_training(experiment: Experiment, display: Display) -> int:
@@ -209,18 +202,13 @@ def _deploy(experiment: Experiment, request: Request, display: Display) -> Deplo
 
 
 def _compare(experiment: Experiment, deployed: Deployed | None, display: Display) -> ComparisonResult:
-    from camac_dra.training.evaluation.progress import comparison_progress
-    from camac_dra.training.evaluation.tasks.baselines import select_heuristics
-
     learning = None
     if deployed is not None and deployed.grants and experiment.config.training.evaluation_episodes == 1:
         from camac_dra.deployment.trial import RecordedGrants
 
         learning = RecordedGrants(deployed.grants)  # the deployment played the whole test
-    names = select_heuristics(experiment.config)
     appendix = [] if deployed is None else [deployed.section()]
-    with comparison_progress(display, experiment.loop.task.describe_comparison(names)):
-        return experiment.evaluate_against_baselines(names, learning=learning, appendix=appendix)
+    return experiment.compare(display, learning=learning, appendix=appendix)
 
 
 def format_run_summary(experiment: Experiment) -> str:

@@ -3,22 +3,20 @@
 from collections.abc import Callable, Mapping
 from typing import Any
 
-import ray
-
 from camac_dra.coordination.agent import Agent
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.deployment import Options
 from camac_dra.deployment.runtime.report import Deployed
 from camac_dra.models.checkpoint_config import checkpoint_and_config
-from camac_dra.utils.cluster.ray_settings import job_address
+from camac_dra.utils.cluster.ray_session import own_address
 from camac_dra.utils.config.config_loader import Source, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 
 
 def deploy_agent(
-    agent: str | Callable[..., Agent],
+    agent: str | Callable[..., Agent] | None,
     checkpoint: StrPath | None = None,
     *,
     config: Source = None,
@@ -43,7 +41,7 @@ def deploy_agent(
 
     Args:
         agent: the class, which may be defined in a script or notebook; its dotted path; or a
-            `functools.partial` that gives it further arguments.
+            `functools.partial` that gives it further arguments. With None, the trained policy acts alone.
         checkpoint: a run or checkpoint with the trained policy. With None, the agents have no model.
         config: a file, a built-in name, a dict or a `Config`; by default, the checkpoint's.
         overrides: settings by dotted path, such as ``{"coordination.protocol": "gossip"}``.
@@ -56,11 +54,9 @@ def deploy_agent(
         PlantError: the plant has failed for good.
         KeyboardInterrupt: Ctrl-C has stopped the deployment, after its current decision.
     """
-    if address is not None and ray.is_initialized():
-        raise ConfigurationError(
-            "address: cannot be used, because this process is already connected to Ray. Omit it to deploy "
-            "there, or call ray.shutdown() first"
-        )
+    if agent is None and checkpoint is None:
+        raise ConfigurationError("agent: is required without a checkpoint, got None")
+    address = own_address(address)
     folder = None
     if checkpoint is None:
         settings = build_config(config, overrides)
@@ -77,7 +73,7 @@ def deploy_agent(
         steps=steps,
         plant=plant,
         options=options,
-        address=address or job_address(),
+        address=address,
         log_dir=log_dir,
         trust=trust,
     )

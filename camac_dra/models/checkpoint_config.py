@@ -9,7 +9,7 @@ from camac_dra.models.policy_loading import changed_overrides, saved_config
 from camac_dra.utils.config.config_loader import ConfigLoader, Source, apply_overrides, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.imports import CODE_SETTINGS
+from camac_dra.utils.imports import CODE_SETTINGS, with_code_paths
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
@@ -32,6 +32,7 @@ def checkpoint_and_config(
             customised environment and there is no ``source``.
         ConfigurationError: a setting is invalid, or affects only training.
     """
+    overrides = with_code_paths(overrides)
     folder = find_checkpoint(path, prefer_best=True)
     manifest = read_manifest(folder)
     if manifest.custom_environment is not None and source is None:

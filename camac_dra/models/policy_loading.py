@@ -347,7 +347,7 @@ def saved_config(
     config = stored_config(settings, overrides, trust)
     untrusted = untrusted_code(config, overrides, trust)
     if "." in config.model.type and find_model_class(config.model.type):
-        config = config.with_value("model.type", str(config.model.type))
+        config = config.with_value("model.type", plain(config.model.type))
         unused = (*unused, "model.type")
     unused = (*unused, *(options for code in unused for options in CODE_SETTINGS.get(code, ())))
     needed = {path: code for path, code in untrusted.items() if not any(is_within(path, s) for s in unused)}

@@ -32,11 +32,12 @@ from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
-from camac_dra.rllib.third_party import graph_problem, is_vectorized, portable_path
+from camac_dra.rllib.third_party import graph_problem, is_vectorized
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.cluster.ray_settings import ensure_ray
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
+from camac_dra.utils.imports import portable_path
 
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
 # propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.

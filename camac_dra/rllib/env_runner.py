@@ -36,6 +36,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.env_context import in_worker
+from camac_dra.environment.foreign.gymnasium_envs import GymnasiumEnvironment
 from camac_dra.environment.foreign.mask_sources import check_observed_masks
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment, shuffle_instances
@@ -89,7 +90,8 @@ class ArrayEnv:
         self._stand_ins = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
         for stand_in in self._stand_ins:
             stand_in.unwrapped = stand_in
-        self.envs = self._stand_ins if vectorized else [env.env for env in core.envs]
+        envs = self._stand_ins if vectorized else core.envs
+        self.envs = [env.env if isinstance(env, GymnasiumEnvironment) else env for env in envs]
         self._restart = None if vectorized else core.restart
         if not vectorized:
             core.defer_resets()

@@ -75,11 +75,7 @@ def _fails_on_whole_observation(module: TorchRLModule, shape: tuple[int, ...]) -
 
 def network_config(model: dict[str, Any]) -> Config:
     """Return the `Config` used to build networks from these ``model`` settings."""
-    config = build_config(
-        {"model": model, "training": {"normalize_observations": False}}, refuse_unused="none"
-    )
-    # Validation turns a `ScriptPath` into a plain string.
-    return config.with_value("model.type", model.get("type", config.model.type))
+    return build_config({"model": model, "training": {"normalize_observations": False}}, refuse_unused="none")
 
 
 def find_picture(module: TorchRLModule, config: Config) -> Picture | None:

@@ -35,7 +35,6 @@ from torch import nn
 
 from camac_dra.environment.foreign.action_parts import CONTAINERS
 from camac_dra.models.actor import Actor
-from camac_dra.models.base import class_path
 from camac_dra.models.distributions import CategoricalHead
 from camac_dra.models.factory import make_critic
 from camac_dra.models.layers import linear
@@ -60,12 +59,12 @@ from camac_dra.rllib.module_parts import (
 )
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import centralized_input
-from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, import_callable
+from camac_dra.utils.config.config_loader import as_portable_dict, import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
+from camac_dra.utils.imports import SCRIPT, portable_path
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, AUCTION_PPO
-from camac_dra.utils.schema.base import SCRIPT
 
 MEMORY = "memory"  # key of a recurrent network's hidden state
 
@@ -128,10 +127,7 @@ def _to_portable_type(kind: Any) -> Any:
     """Return a ``model.type`` that other processes can load: a class becomes a path or `ScriptPath`."""
     if isinstance(kind, str) and kind.startswith(SCRIPT):
         kind = import_callable(kind, "model.type")
-    if not isinstance(kind, type):
-        return kind
-    path = class_path(kind)
-    return ScriptPath.of(path, kind) if path.startswith(SCRIPT) else path
+    return portable_path(kind) if isinstance(kind, type) else kind
 
 
 def is_recurrent(spec: Any) -> bool:

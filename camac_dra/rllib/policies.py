@@ -11,7 +11,6 @@ from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, EPISODE_LEN_MAX, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
 from camac_dra.environment.foreign.action_parts import leaves
-from camac_dra.environment.foreign.env_context import CONFIG
 from camac_dra.environment.foreign.pictures import Picture
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
@@ -50,9 +49,9 @@ from camac_dra.utils.config.config_loader import (
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.imports import SCRIPT
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
-from camac_dra.utils.schema.base import SCRIPT
 
 SHARINGS = (SHARED, "by_group", "per_agent")
 MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant
@@ -170,7 +169,7 @@ def _warn_of_new_clipping(algorithm: Algorithm, actions: Any, path: StrPath) -> 
 def _third_party_section(algorithm: Algorithm) -> dict[str, Any]:
     """Return the ``environment`` section that creates a user's ``MultiAgentEnv``."""
     factory = factory_of(algorithm.config)
-    check_storable(factory.options[CONFIG], "env_config")  # before validation converts any of it
+    check_storable(dict(algorithm.config.env_config), "env_config")  # before validation converts any of it
     longest = algorithm.metrics.peek((ENV_RUNNER_RESULTS, EPISODE_LEN_MAX), default=0)
     graph = getattr(algorithm.config, "topology_settings", {})
     return {

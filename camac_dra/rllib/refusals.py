@@ -46,8 +46,8 @@ def unsupported_settings(config: AlgorithmConfig) -> Iterator[str]:
     if config.env is not None and not vectorized and env_creator(config.env) is None:
         yield (
             f"environment: {name} needs a class with a vectorized(config, num_envs, seed) method, a "
-            f"MultiAgentEnv class, or a name from register_env, got {config.env!r}. Use {base_name} for "
-            "other environments"
+            f"MultiAgentEnv or PettingZoo class, or a name from register_env, got {config.env!r}. Use "
+            f"{base_name} for other environments"
         )
     if vectorized and (method := _find_ignored_override(config.env)):
         yield (

@@ -1,7 +1,5 @@
 """A user's ``MultiAgentEnv`` in an RLlib configuration, as a third-party environment of this project."""
 
-import re
-import sys
 from collections.abc import Callable, Hashable, Mapping
 from dataclasses import replace
 from typing import Any
@@ -17,9 +15,9 @@ from camac_dra.environment.foreign.neighbours import check_can_hear, communicati
 from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
 from camac_dra.environment.foreign.training_view import TrainingView
 from camac_dra.rllib.internals import registered_creator
-from camac_dra.utils.config.config_loader import UNIMPORTABLE, ScriptPath, build_config, import_path
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.imports import SCRIPT, portable_path
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.base import SCRIPT
 
 MIN_EPISODE_LIMIT = 10_000  # steps; RLlib has no limit, but environment.factory needs one
 ORDER_TRIALS = 8  # random observations per agent, on which two ways of flattening must agree
@@ -31,26 +29,25 @@ def is_vectorized(env: Any) -> bool:
 
 
 def env_creator(env: Any) -> Callable[..., Any] | None:
-    """Return the ``MultiAgentEnv`` class or the registered creator that ``config.env`` stands for, if any."""
+    """Return the user's class or the registered creator that ``config.env`` stands for, if any."""
     if isinstance(env, str):
         return registered_creator(env)
-    return env if is_multi_agent_class(env) else None
+    return env if is_multi_agent_class(env) or _is_pettingzoo_class(env) else None
+
+
+def _is_pettingzoo_class(env: Any) -> bool:
+    bases = env.__mro__ if isinstance(env, type) and not is_multi_agent_class(env) else ()
+    return any(base.__module__ == "pettingzoo.utils.env" for base in bases)  # an optional dependency
 
 
 def factory_of(config: Any) -> ForeignFactory:
     """Return the factory of an RLlib configuration whose environment has an `env_creator`."""
     creator = env_creator(config.env)
     assert creator is not None
-    return ForeignFactory(portable_path(creator), {CONFIG: dict(config.env_config)})
-
-
-def portable_path(function: Callable[..., Any]) -> ScriptPath:
-    """Return a function's dotted path, which starts with ``__main__`` if other processes cannot import it."""
-    path = import_path(function)
-    if path.startswith(UNIMPORTABLE):
-        name = re.sub(r"\W", "", getattr(function, "__name__", "creator"))
-        path = _assigned_path(function) or f"{SCRIPT}{name}"
-    return ScriptPath.of(path, function)
+    options = dict(config.env_config)
+    return ForeignFactory(
+        portable_path(creator), options if _is_pettingzoo_class(config.env) else {CONFIG: options}
+    )
 
 
 def graph_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
@@ -73,17 +70,6 @@ def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvir
     return TrainingView(
         env, agent_ids=False, team_reward=False, picture=None, neighbours=neighbours, channel=channel
     )
-
-
-def _assigned_path(creator: Callable[..., Any]) -> str | None:
-    """Return where a module has stored a creator, such as a class from ``make_multi_agent``."""
-    paths = [  # a module comes after those that it has imported
-        f"{module_name}.{name}"
-        for module_name, module in list(sys.modules.items())
-        for name, value in list(getattr(module, "__dict__", {}).items())
-        if value is creator
-    ]
-    return min(paths, key=lambda path: (path.startswith("__"), not path.startswith("ray.")), default=None)
 
 
 def differently_flattened(common: CommonSpaces) -> Hashable | None:

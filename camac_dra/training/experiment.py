@@ -31,9 +31,10 @@ from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_references, write_verdicts
-from camac_dra.training.evaluation.progress import begin_stage
+from camac_dra.training.evaluation.progress import begin_stage, comparison_progress
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.baselines import select_heuristics
 from camac_dra.training.evaluation.third_party.competition import comparable_score
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
@@ -64,6 +65,7 @@ from camac_dra.utils.config.code_settings import find_code_settings, iter_string
 from camac_dra.utils.data_files import data_digests
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
+from camac_dra.utils.imports import with_code_paths
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import available_cores, provenance
 from camac_dra.utils.reporting.page import PageSection
@@ -250,7 +252,7 @@ class Experiment:
             OutputError: the folder cannot be written.
         """
         options = options or SessionOptions()
-        overrides = overrides or {}
+        overrides = with_code_paths(overrides or {})
         _check_evaluation_unchanged(path, overrides, options.trust)
         run_dir = find_run_directory(path)
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
@@ -387,6 +389,12 @@ class Experiment:
     def is_evaluated(self) -> bool:
         """Return whether `evaluate_against_baselines` has run since training last wrote its metrics."""
         return "checkpoint" in self.run.read_metrics().get("evaluation", {})
+
+    def compare(self, display: Display, **options: Any) -> ComparisonResult:
+        """Call `evaluate_against_baselines` with the default heuristics, and show its progress."""
+        names = select_heuristics(self.config)
+        with comparison_progress(display, self.loop.task.describe_comparison(names)):
+            return self.evaluate_against_baselines(names, **options)
 
     def evaluate_against_baselines(
         self,

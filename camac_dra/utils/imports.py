@@ -5,13 +5,15 @@ user does not trust it, it then stays an `UntrustedName` wherever the configurat
 """
 
 import importlib
+import re
 import sys
-from collections.abc import Iterable, Iterator
+import traceback
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import Any
 
-from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.upload.local_files import check_installed
 
 # Every setting that can name code, mapped to the settings that hold the options for that code. The options
@@ -31,6 +33,13 @@ CODE_SETTINGS: dict[str, tuple[str, ...]] = {
     "model.type": ("model.options",),
     "model.body": (),
 }
+# Those that keep a callable as it is. In the others, it becomes its `portable_path`.
+FUNCTIONS = (
+    ("environment", "reward_fn"),
+    ("environment", "mechanism"),
+    ("coordination", "conflict_resolver"),
+)
+SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 HOW_TO_TRUST = "To trust the whole checkpoint, pass --trust (in Python: trust=True)"
 _PACKAGE = "camac_dra."
 
@@ -39,6 +48,53 @@ _allowed_names: ContextVar[frozenset[str] | None] = ContextVar("allowed_names", 
 
 class UntrustedName(str):
     """The name of code in a stored run, which cannot be imported. It survives copying and pickling."""
+
+
+class ScriptPath(str):
+    """A dotted path that holds its class or function, which other processes cannot import.
+
+    It survives validation. Cloudpickle sends the ``target`` along by value, while files store only the text.
+    """
+
+    target: Callable[..., Any]
+
+    @classmethod
+    def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
+        """Return ``path`` with ``target`` attached, so that `import_object` works in any process."""
+        script_path = cls(path)
+        script_path.target = target
+        return script_path
+
+
+def portable_path(code: Callable[..., Any]) -> str:
+    """Return the dotted path of a class or function: a `ScriptPath` unless other processes can import it."""
+    path = f"{getattr(code, '__module__', None)}.{getattr(code, '__qualname__', None)}"
+    if is_at_path(code, path):
+        return ScriptPath.of(path, code) if path.startswith(SCRIPT) else path
+    name = re.sub(r"\W", "", getattr(getattr(code, "func", code), "__name__", type(code).__name__))
+    return ScriptPath.of(_assigned_path(code) or f"{SCRIPT}_local.{name}", code)  # not a namesake's path
+
+
+def _assigned_path(code: Callable[..., Any]) -> str | None:
+    """Return where a module has stored a callable, such as a class from ``make_multi_agent``."""
+    paths = [  # a module comes after those that it has imported
+        f"{module_name}.{name}"
+        for module_name, module in list(sys.modules.items())
+        for name, value in list(getattr(module, "__dict__", {}).items())
+        if value is code and name.strip("_")  # a prompt keeps its last results in _ and __
+    ]
+    return min(paths, key=lambda path: (path.startswith("__"), not path.startswith("ray.")), default=None)
+
+
+def with_code_paths(value: Any, path: str = "") -> Any:
+    """Return settings, nested or by dotted path, with the `portable_path` of objects in `CODE_SETTINGS`."""
+    if path in CODE_SETTINGS and tuple(path.split(".")) not in FUNCTIONS:
+        if isinstance(value, list | tuple):
+            return [portable_path(code) if callable(code) else code for code in value]
+        return portable_path(value) if callable(value) else value
+    if isinstance(value, Mapping) and any(f".{name}".startswith(f".{path}") for name in CODE_SETTINGS):
+        return {key: with_code_paths(entry, f"{path}.{key}".lstrip(".")) for key, entry in value.items()}
+    return value
 
 
 @contextmanager
@@ -61,7 +117,7 @@ def check_importable(name: str, setting: str) -> None:
         LookupError: the setting is missing from `CODE_SETTINGS`, so nothing has checked its stored value.
     """
     is_marked = isinstance(name, UntrustedName)
-    if name.startswith(_PACKAGE) and not is_marked:
+    if isinstance(name, ScriptPath) or (name.startswith(_PACKAGE) and not is_marked):
         return
     if setting not in CODE_SETTINGS and not setting.startswith("--"):
         raise LookupError(f"{setting}: must be listed in CODE_SETTINGS before it can import {name!r}")
@@ -79,6 +135,8 @@ def import_object(path: str, setting: str) -> Any:
     Raises the errors of `check_importable`, and whatever the import raises.
     """
     check_importable(path, setting)
+    if isinstance(path, ScriptPath):
+        return path.target
     check_installed(path)
     with exit_as_error():
         return _resolve(path)
@@ -95,6 +153,14 @@ def exit_as_error() -> Iterator[None]:
         raise RuntimeError(f"called sys.exit({error.code!r})").with_traceback(error.__traceback__) from None
     except getattr(sys.modules.get("asyncio"), "CancelledError", ()) as error:  # no Exception either
         raise RuntimeError("raised asyncio.CancelledError").with_traceback(error.__traceback__) from None
+
+
+def check_not_importing() -> None:
+    """Raise `ConfigurationError` within `import_object`, where a script's top level runs once more."""
+    if any(frame.f_code is import_object.__code__ for frame, _ in traceback.walk_stack(None)):
+        raise ConfigurationError(
+            'its module calls camac_dra when it is imported. Put the call under `if __name__ == "__main__":`'
+        )
 
 
 def is_at_path(value: object, path: str) -> bool:

@@ -24,7 +24,9 @@ from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models import load_policy
 from camac_dra.rllib import ObservationScaling, RLlibEnvironment, network_spec, save_policies
+from camac_dra.rllib.module_parts import NETWORK
 from camac_dra.rllib.modules import NetworkModule
+from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import ConfigurationError
 from tests.rllib.small import Wide, small
 
@@ -251,12 +253,11 @@ def test_policy_with_a_network_class_defined_in_a_script_can_be_saved(
         load_policy(tmp_path / "saved", trust=True)
 
 
-def test_network_spec_rejects_a_local_class() -> None:
+def test_network_spec_keeps_a_local_class() -> None:
     class Local(Wide):
         pass
 
-    with pytest.raises(ConfigurationError, match=r"model\.type: .* function\. Define it at the top level"):
-        network_spec(type=Local)
+    assert import_callable(network_spec(type=Local).model_config[NETWORK]["type"], "model.type") is Local
 
 
 def test_network_spec_warns_about_an_option_that_cannot_be_saved(caplog: pytest.LogCaptureFixture) -> None:

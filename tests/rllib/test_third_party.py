@@ -18,6 +18,7 @@ from ray.rllib.examples.envs.classes.multi_agent import MultiAgentCartPole, Mult
 from ray.rllib.examples.envs.classes.multi_agent.rock_paper_scissors import RockPaperScissors
 from ray.tune import register_env
 
+import camac_dra
 from camac_dra.environment.foreign.placements import RESERVED
 from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.models import load_policy
@@ -36,6 +37,7 @@ from camac_dra.run import main
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from tests.environment.drifters import Drifters, first_heard
 from tests.environment.rllib_apis import TWO, Matching, Scripted
+from tests.notebook import Lamps
 
 pytestmark = [
     pytest.mark.slow,
@@ -321,3 +323,14 @@ def test_script_with_an_unusable_topology_is_refused():
         drifting_script("ring", "actor_critic").validate()
     with pytest.raises(ConfigurationError, match="For a built-in problem, set it in env_config"):
         drifting_script("ring").environment(RLlibEnvironment).validate()
+
+
+def test_pettingzoo_class_trains_with_its_keyword_arguments(build: Build, tmp_path: Path) -> None:
+    config = script(PPOArrays, Lamps, prize=3.0).multi_agent(policy_mapping_fn=lambda *_, **__: "p0")
+    algorithm = build(config.multi_agent(policies={"p0"}))
+    for _ in range(5):
+        result = algorithm.train()
+    assert result["env_runners"]["episode_return_mean"] > 15  # the most with the default prize
+    save_policies(algorithm, tmp_path / "saved")
+    table = camac_dra.open_run(tmp_path / "saved", trust=True).evaluate({"training.evaluation_episodes": 2})
+    assert table.loc["trained", "return_per_agent.estimate"] == 15

@@ -5,6 +5,7 @@ import json
 from pathlib import Path
 from typing import Any
 
+import cloudpickle
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -14,9 +15,9 @@ from camac_dra.environment.scenarios.edge import Edge
 from camac_dra.environment.scenarios.iot import Iot
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.utils import ConfigLoader, ConfigurationError
+from camac_dra.utils.config.code_settings import iter_strings
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import (
-    FUNCTIONS,
     as_dict,
     as_portable_dict,
     as_yaml,
@@ -26,6 +27,7 @@ from camac_dra.utils.config.config_loader import (
     with_placeholders,
 )
 from camac_dra.utils.config.validation import checked, warn_once
+from camac_dra.utils.imports import CODE_SETTINGS, FUNCTIONS
 from camac_dra.utils.schema import Config
 
 TWO_LEVELS = st.dictionaries(
@@ -314,9 +316,31 @@ def test_error_advises_moving_an_unimportable_script_definition_into_a_module() 
         import_callable("__main__.Elsewhere", "environment.factory")
 
 
-def test_class_given_instead_of_a_path_is_rejected_with_advice() -> None:
-    with pytest.raises(ConfigurationError, match=r"dynamics\.kind: .* pass its dotted path"):
-        build_config({"environment": {"dynamics": {"kind": Outer}}})
+def test_importable_class_becomes_its_path() -> None:
+    config = build_config({"environment": {"dynamics": {"kind": Outer}}})
+    assert type(config.environment.dynamics.kind) is str
+    assert config.environment.dynamics.kind == f"{__name__}.Outer"
+
+
+@pytest.mark.parametrize(
+    "setting", [name for name in CODE_SETTINGS if tuple(name.split(".")) not in FUNCTIONS]
+)
+def test_every_setting_of_code_keeps_an_object_that_cannot_be_imported(setting: str) -> None:
+    """It survives validation, further overrides and the way to another process, and is saved as text."""
+
+    def code() -> str:
+        return "called"
+
+    needed = {"environment.factory": "my.Simulator", "environment.max_episode_length": 5}
+    if setting in ("model.body", "environment.dynamics.kind"):
+        needed = {"model.type": "market"} if setting == "model.body" else {}
+    elif setting == "environment.topology":
+        needed["model.type"] = "attention"
+    given = build_config(None, {**needed, setting: [code] if setting.endswith("baselines") else code})
+    config = cloudpickle.loads(cloudpickle.dumps(build_config(given, {"training.seed": 1})))
+    (path,) = iter_strings(config.value_at(setting))
+    assert import_callable(path, setting)() == "called"
+    assert "__main__._local.code\n" in as_yaml(config)
 
 
 def test_error_for_an_unserializable_option_names_its_path() -> None:

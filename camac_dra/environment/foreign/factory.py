@@ -35,13 +35,12 @@ from camac_dra.environment.foreign.placements import (
 )
 from camac_dra.environment.foreign.pool import InstancePool
 from camac_dra.migrations.simulators import renumbered_factory
-from camac_dra.utils.config.config_loader import ScriptPath, import_callable
+from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import plain
 from camac_dra.utils.customisation import signature_of
 from camac_dra.utils.errors import ConfigurationError, FactoryError, check_integer
-from camac_dra.utils.imports import check_importable, exit_as_error
+from camac_dra.utils.imports import SCRIPT, ScriptPath, check_importable, exit_as_error
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.foreign import GYMNASIUM_ID
 from camac_dra.utils.schema.topology import SIMULATOR
 from camac_dra.utils.upload.local_files import with_local_paths

@@ -17,13 +17,16 @@ from camac_dra.training.evaluation.episodes import (
     validation_episodes,
 )
 from camac_dra.training.evaluation.held_out import audit_episodes, training_config
-from camac_dra.training.evaluation.progress import begin_stage, expect_stages
+from camac_dra.training.evaluation.progress import begin_stage, comparison_progress, expect_stages
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
+from camac_dra.training.evaluation.tasks.baselines import baselines_in_background
 from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
 from camac_dra.training.evaluation.workers.spreading import Planned
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
 
@@ -88,6 +91,24 @@ def evaluate_against_baselines(
     """
     check_requirements(config, estimate_evaluation)
     return task_for(config).compare(policy, heuristics, str(run), learning)
+
+
+def run_evaluation(
+    policy: RequestPolicy,
+    config: Config,
+    heuristics: Sequence[str],
+    run: object,
+    display: Display,
+    workers: int = 0,
+    address: str | None = None,
+) -> ComparisonResult:
+    """Call `evaluate_against_baselines` outside a training run, with processes and progress of its own."""
+    with (
+        baselines_in_background(config, heuristics, 0 if address else workers),
+        evaluation_workers(workers, config, address, display),
+        comparison_progress(display, f"Evaluating {policy.name} and its baselines"),
+    ):
+        return evaluate_against_baselines(policy, config, heuristics, run)
 
 
 def held_out_measures(

@@ -46,8 +46,8 @@ from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, CheckpointError, ConfigurationError, OutputError, check_one_of
 from camac_dra.utils.file_handler import FileHandler, atomic_write_text, writable_directory
+from camac_dra.utils.imports import SCRIPT
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.base import SCRIPT
 
 TRIALS = "trials"
 TUNE = "tune"

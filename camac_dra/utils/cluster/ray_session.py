@@ -21,6 +21,7 @@ from camac_dra.utils.cluster.ray_settings import (
     TOKEN_FILE,
     has_token,
     is_cluster_node,
+    job_address,
     join_ray,
     set_environment_defaults,
     start_ray,
@@ -99,6 +100,16 @@ def ray_session(
             yield
     finally:
         ray.shutdown()
+
+
+def own_address(address: str | None) -> str | None:
+    """Return the ``address`` that a script asks for, or else that of the Ray job that runs it, if any."""
+    if address is not None and import_module("ray").is_initialized():
+        raise ConfigurationError(
+            "address: cannot be used, because this process is already connected to Ray. Omit it to run "
+            "there, or call ray.shutdown() first"
+        )
+    return address or job_address()
 
 
 def _start(num_cpus: int) -> None:

@@ -1,15 +1,16 @@
 """Finds the code that a configuration names, and decides which of a stored run's code is trusted."""
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any
 
 import numpy as np
 
 from camac_dra.migrations.settings import drop_idle_resolver
-from camac_dra.utils.config.config_loader import build_config, import_path, is_within
+from camac_dra.utils.config.config_loader import build_config, import_callable, import_path, is_within
 from camac_dra.utils.config.validation import plain
-from camac_dra.utils.imports import CODE_SETTINGS, UntrustedName, importing_only
+from camac_dra.utils.imports import CODE_SETTINGS, SCRIPT, ScriptPath, UntrustedName, importing_only
 from camac_dra.utils.job_paths import relocated_job_path
 from camac_dra.utils.schema import TWO_NAMES, Config
 from camac_dra.utils.upload.texts import map_paths
@@ -34,12 +35,33 @@ def stored_config(
             map_paths(drop_idle_resolver(settings), relocated_job_path), overrides, refuse_unused="overrides"
         )
     untrusted = untrusted_code(config, overrides, trust)
+    trusted = _importable_code(trust) if isinstance(trust, Config) else {}
     for path, companions in CODE_SETTINGS.items():
         if untrusted.keys() & {path, *companions}:
-            value = config.value_at(path)
-            marked = [*map(UntrustedName, value)] if isinstance(value, list) else UntrustedName(value)
-            config = config.with_value(path, marked)
+            config = _with_names(config, path, UntrustedName)
+        elif path in trusted and trusted[path] == config.value_at(path):
+            config = config.with_value(path, trusted[path])  # which may be a `ScriptPath`
     return config
+
+
+def with_script_code(config: Config) -> Config:
+    """Return ``config`` with the objects that it names in this script or notebook, for other processes.
+
+    Raises the errors of `import_callable`.
+    """
+
+    def attach(name: str, setting: str) -> str:
+        return ScriptPath.of(name, import_callable(name, setting)) if name.startswith(SCRIPT) else name
+
+    for path in CODE_SETTINGS:
+        if any(iter_strings(config.value_at(path))):
+            config = _with_names(config, path, partial(attach, setting=path))
+    return config
+
+
+def _with_names(config: Config, path: str, convert: Callable[[str], str]) -> Config:
+    value = config.value_at(path)
+    return config.with_value(path, [*map(convert, value)] if isinstance(value, list) else convert(value))
 
 
 def untrusted_code(config: Config, overrides: Mapping[str, Any] | None, trust: Trust) -> dict[str, Any]:

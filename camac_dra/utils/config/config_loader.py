@@ -30,9 +30,17 @@ from camac_dra.utils.config.validation import (
     warn_once,
 )
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.imports import CODE_SETTINGS, check_importable, import_object, is_at_path
+from camac_dra.utils.imports import (
+    CODE_SETTINGS,
+    FUNCTIONS,
+    SCRIPT,
+    ScriptPath,
+    check_importable,
+    import_object,
+    is_at_path,
+)
 from camac_dra.utils.schema import TWO_NAMES, About, Config
-from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
+from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
 from camac_dra.utils.schema.python_values import stored_parts
 from camac_dra.utils.schema.resolver import Resolver, changed_options, storable_form
@@ -40,12 +48,6 @@ from camac_dra.utils.schema.scenarios import dynamics_section
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
 COMMAND_LINE = "command line"
-# Settings that accept a callable instead of a dotted path.
-FUNCTIONS = (
-    ("environment", "reward_fn"),
-    ("environment", "mechanism"),
-    ("coordination", "conflict_resolver"),
-)
 # Mappings of options, and the setting that names the code that takes them.
 _OPTIONS = {options: code for code, paths in CODE_SETTINGS.items() for options in paths} | {
     f"environment.dynamics.{name}": "environment.dynamics.kind"
@@ -486,23 +488,6 @@ def import_path(function: Callable[..., Any]) -> str:
     return f"{UNIMPORTABLE}{module}.{name}"
 
 
-class ScriptPath(str):
-    """A dotted path string that also holds a reference to the class at that path.
-
-    Other processes cannot import a class that is defined in a script or notebook, so a plain path would not
-    work there. When Ray sends a `ScriptPath` to another process, the class is pickled by value and sent too.
-    """
-
-    target: Callable[..., Any]
-
-    @classmethod
-    def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
-        """Return ``path`` with ``target`` attached, so that `import_callable` works in any process."""
-        script_path = cls(path)
-        script_path.target = target
-        return script_path
-
-
 def import_callable(path: str, setting: str) -> Callable[..., Any]:
     """Return the callable at a dotted path such as ``my_package.my_module.my_function``.
 
@@ -511,8 +496,6 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         ConfigurationError: the path does not lead to a callable, or importing the module fails. The message
             starts with ``setting``, the name of the setting that holds the path.
     """
-    if isinstance(path, ScriptPath):
-        return path.target
     check_importable(path, setting)  # a refusal is not a failed import
     try:
         resolved = import_object(path, setting)
@@ -521,7 +504,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
             raise ConfigurationError(
                 f"{setting}: cannot import {path}, because it was defined in a script or notebook. "
                 "Other processes can import code only from modules. Move the definition into a module and "
-                f"set {setting} to the new dotted path, or run the definition in this process first"
+                f"set {setting} to the new dotted path, or give the object again among the overrides of "
+                "camac_dra.open_run"
             ) from error
         raise ConfigurationError(
             f"{setting}: cannot import {path!r} ({type(error).__name__}: {error}). Pass the dotted path of "

@@ -21,7 +21,7 @@ from camac_dra.migrations.settings import WITHOUT_EFFECT, migrate
 from camac_dra.utils.config.config_file import Origin
 from camac_dra.utils.config.requirements import check_requirements, estimate_episode
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
-from camac_dra.utils.imports import UntrustedName
+from camac_dra.utils.imports import UntrustedName, with_code_paths
 from camac_dra.utils.schema import Config, ContradictionError, Section
 from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
 from camac_dra.utils.schema.catalog import (
@@ -58,8 +58,9 @@ def validated(
     """Validate plain data and return the typed configuration, with defaults filled in.
 
     Tuples and NumPy values are converted to lists and Python numbers, except in the `ARGUMENTS` of users'
-    code. Settings from earlier versions are migrated. A setting that has no effect is refused, unless it
-    ``is_inherited`` from a configuration that it was meant for. Then it is reset, with a warning.
+    code, and classes and functions to their paths. Settings from earlier versions are migrated. A setting
+    that has no effect is refused, unless it ``is_inherited`` from a configuration that it was meant for. Then
+    it is reset, with a warning.
 
     Raises:
         ConfigurationError: lists every unknown, mistyped, out-of-range, contradictory or unused setting, or
@@ -97,7 +98,7 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
     origin = origin or Origin()
     if not isinstance(data, Mapping):
         raise invalid({"": f"must be a mapping of sections, got {shown(data)}"}, origin)
-    settings, retired = migrate(plain_settings(data))
+    settings, retired = migrate(with_code_paths(plain_settings(data)))
     problems = retired.refused
     ignored = retired.ignored
     try:
@@ -259,16 +260,13 @@ def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[st
 def _hint(node: Node, value: Any) -> str:
     """Return a hint on how to correct an invalid value, or an empty string.
 
-    The hint suggests adding quotes, removing quotes, passing a dotted path, or using the closest valid
-    choice.
+    The hint suggests adding quotes, removing quotes, or using the closest valid choice.
     """
     if not isinstance(value, str):
         takes_text = any(
             option.get("type") == "string" and "const" not in option
             for option in (node, *node.get("anyOf", ()))
         )
-        if takes_text and callable(value):
-            return " (define it in a module, and pass its dotted path, as in 'my_module.name')"
         return " (text needs quotes)" if takes_text and isinstance(value, int | float) else ""
     options = [option for part in (node, *node.get("anyOf", ())) for option in part.get("enum", ())]
     if options:

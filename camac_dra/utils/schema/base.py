@@ -4,7 +4,7 @@ import logging
 import math
 import os
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, get_args
@@ -17,10 +17,12 @@ from pydantic import (
     Field,
     GetCoreSchemaHandler,
     ValidationInfo,
+    WrapValidator,
     model_validator,
 )
 from pydantic_core import CoreSchema
 
+from camac_dra.utils.imports import ScriptPath
 from camac_dra.utils.job_paths import find_earlier_output
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.upload.local_files import local_copy
@@ -31,7 +33,6 @@ logger = logging.getLogger(__name__)
 MAX_VALUE_LENGTH = 80
 BUILTIN = "builtin:"  # prefix of data sets and agents that come with the package
 UNIMPORTABLE = "unimportable:"  # prefix of a function that was saved without an importable path
-SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # per unit of duration
 _DURATION = rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?"  # without a unit, in steps
 _MAX_STEPS = 2**53  # stands for any longer duration, which would overflow NumPy's integers
@@ -78,6 +79,11 @@ def _check_dotted_path(path: str) -> str:
     if not re.fullmatch(DOTTED, path):
         raise ValueError(f"must be a dotted path such as package.module.function, got {path!r}")
     return path
+
+
+def _keep_script_path(value: Any, validate: Callable[[Any], str]) -> str:
+    text = validate(value)  # a plain copy
+    return value if isinstance(value, ScriptPath) else text
 
 
 def not_importable(path: str) -> str:
@@ -136,7 +142,8 @@ Text = Annotated[str, Field(min_length=1)]
 Place = Annotated[Text, AfterValidator(os.path.expanduser)]  # a path that need not exist; ~ is expanded
 File = Annotated[Text, AfterValidator(_find_file)]
 CheckpointPath = Annotated[Place, AfterValidator(_absolute_checkpoint)]
-CodePath = Annotated[str, AfterValidator(_check_dotted_path)]  # dotted path of code to import
+KEEPS_CODE = WrapValidator(_keep_script_path)  # for every string in `CODE_SETTINGS`
+CodePath = Annotated[str, KEEPS_CODE, AfterValidator(_check_dotted_path)]  # dotted path of code to import
 
 
 def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **checks: Any) -> Any:

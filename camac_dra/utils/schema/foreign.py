@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, Self
 
 from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serializer
 
-from camac_dra.utils.schema.base import DOTTED, CodePath, Positive, Section, setting
+from camac_dra.utils.schema.base import DOTTED, KEEPS_CODE, CodePath, Positive, Section, setting
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.topology import SIMULATOR
 
@@ -54,7 +54,7 @@ class ForeignProblem(Section):
     observations the topology. The other environment settings are then ignored and are not saved.
     """
 
-    factory: Annotated[str, AfterValidator(_check_factory)] | None = setting(
+    factory: Annotated[str, KEEPS_CODE, AfterValidator(_check_factory)] | None = setting(
         None,
         "Give a Gymnasium id, or the dotted path of a class or function that creates a PettingZoo, RLlib, "
         "Gymnasium or VMAS environment, such as mpe2.simple_spread_v4.parallel_env. It is imported, so name "

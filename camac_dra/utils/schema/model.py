@@ -9,7 +9,16 @@ from pydantic import Field
 
 from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.schema.algorithms import ALGORITHM_SPECS, algorithms_with, bidding_spec, spec_for
-from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
+from camac_dra.utils.schema.base import (
+    DOTTED,
+    KEEPS_CODE,
+    Count,
+    Positive,
+    Probability,
+    Section,
+    Text,
+    setting,
+)
 from camac_dra.utils.schema.conditions import If
 
 MOST_LIKELY = "most_likely"
@@ -41,7 +50,7 @@ def required_settings(kind: str) -> Mapping[str, Any]:
 class ModelConfig(Section):
     """The network and the algorithm that trains it."""
 
-    type: str = setting(
+    type: Annotated[str, KEEPS_CODE] = setting(
         "actor_critic",
         "Choose the model: actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a "
         "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), "
@@ -73,7 +82,7 @@ class ModelConfig(Section):
         "custom network, pictures are treated like other observations.",
         If.FACTORY,
     )
-    body: Text | None = setting(
+    body: Annotated[Text, KEEPS_CODE] | None = setting(
         None,
         "Choose the bidding network: attention, gnn, communication, or the dotted path of a custom "
         "BaseModel. The first three let an agent's bid for one resource depend on its other resources. If "
@@ -151,12 +160,7 @@ class ModelConfig(Section):
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that ``type`` and ``body`` are valid, and that ``num_heads`` divides the layer widths."""
-        if "<locals>" in self.type:
-            remedy = "Define it at the top level of a module or script, so that a checkpoint can refer to it"
-            yield "type", f"{self.type} is defined inside a function. {remedy}"
-        elif self.type not in (known := [*ALGORITHM_SPECS, *NETWORKS]) and not re.fullmatch(
-            DOTTED, self.type
-        ):
+        if self.type not in (known := [*ALGORITHM_SPECS, *NETWORKS]) and not re.fullmatch(DOTTED, self.type):
             expected = f"must be one of {', '.join(known)}, or the dotted path of a class"
             yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, known)}"
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):

@@ -14,6 +14,9 @@ from pydantic import Field
 from camac_dra.utils.imports import import_object
 from camac_dra.utils.schema.base import Section, Text, setting
 
+OPTIONS = "environment.dynamics.options"
+TEST_OPTIONS = f"{OPTIONS}.evaluation"
+
 
 @dataclass(frozen=True)
 class ScenarioSpec:

@@ -13,6 +13,7 @@ from pydantic import AfterValidator, BeforeValidator, Field
 from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.schema.base import (
     DOTTED,
+    KEEPS_CODE,
     Count,
     File,
     NonNegative,
@@ -386,7 +387,7 @@ def slots_per_day(sessions: SessionsConfig) -> int:
 class DynamicsConfig(Section):
     """The scenario, which determines the demand in each step and the effect of the grants."""
 
-    kind: str = setting(
+    kind: Annotated[str, KEEPS_CODE] = setting(
         "synthetic",
         f"Choose the scenario: one of {', '.join(KINDS)}, or the dotted path of a custom Dynamics class.",
     )

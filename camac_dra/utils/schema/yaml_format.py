@@ -11,6 +11,7 @@ from typing import Any
 import yaml
 
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.imports import ScriptPath
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.schema.python_values import KEY_TAGS, add_constructors, add_representers
 
@@ -98,6 +99,7 @@ for _tag, _pattern, _first in _RESOLVERS:
     _Loader.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
     _Dumper.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
 _Dumper.add_representer(str, _Dumper.represent_text)
+_Dumper.add_representer(ScriptPath, lambda dumper, path: dumper.represent_text(str(path)))
 _Loader.add_constructor("tag:yaml.org,2002:int", _Loader.construct_int)
 add_constructors(_Loader)
 

@@ -4,7 +4,7 @@ The baselines do not depend on the trained policy, so they are cached and can be
 """
 
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS
 from camac_dra.training.evaluation.background.baseline_cache import uses_own_code
@@ -40,6 +40,12 @@ def baselines_in_background(
             process = BaselineProcess.start(config, jobs)
     with BACKGROUND.set(process), nullcontext() if process is None else closing(process):
         yield process
+
+
+def start_baselines(config: Config, address: str | None) -> AbstractContextManager[object]:
+    """Start computing a run's baselines on a spare core. ``address`` is that of the run's cluster, if any."""
+    local_workers = 0 if address else config.training.num_workers + config.training.num_learners
+    return baselines_in_background(config, select_heuristics(config), local_workers)
 
 
 def _suits_background(config: Config) -> bool:

@@ -1,0 +1,178 @@
+"""Train, evaluate and deploy from a script or a notebook. `camac_dra` itself exports these names."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import nullcontext
+from dataclasses import dataclass, field
+from functools import cached_property
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import pandas as pd
+
+from camac_dra.coordination.agent import Agent
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.checkpoint_config import checkpoint_and_config
+from camac_dra.models.policy_loading import load_policy, load_policy_for
+from camac_dra.models.run_status import find_run_directory
+from camac_dra.training.data_sizes import with_data_sizes
+from camac_dra.training.evaluation.comparison import run_evaluation
+from camac_dra.training.evaluation.tasks.baselines import select_heuristics, start_baselines
+from camac_dra.training.experiment import Experiment, SessionOptions
+from camac_dra.training.persistence.output_folders import timestamped_folder
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.cluster.ray_session import own_address, quiet_ray
+from camac_dra.utils.config.code_settings import with_script_code
+from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.imports import check_not_importing
+from camac_dra.utils.reporting.progress import make_display, show
+from camac_dra.utils.schema import Config
+
+if TYPE_CHECKING:
+    from camac_dra.deployment.runtime.report import Deployed
+
+__all__ = ["Run", "open_run", "train"]
+
+_FACTORY = "environment.factory"
+
+
+@dataclass(frozen=True)
+class Run:
+    """Trained agents and their problem, as `train` and `open_run` return them.
+
+    Attributes:
+        folder: the run folder, or the checkpoint if it lies in none.
+        checkpoint: the folder of the agents, by default the run's best.
+        config: the settings, with the objects that they name.
+        quiet: whether to print nothing but warnings.
+    """
+
+    folder: Path
+    checkpoint: Path
+    config: Config = field(repr=False)
+    quiet: bool = field(default=False, repr=False)
+
+    @cached_property
+    def policy(self) -> JointPolicy:
+        """The trained policy, whose ``act(observation, agent)`` returns an agent's action."""
+        return load_policy(self.checkpoint, trust=self.config)
+
+    def evaluate(self, overrides: Mapping[str, Any] | None = None) -> pd.DataFrame:
+        """Compare the agents with their baselines, print the table, and return its figures by policy.
+
+        The columns are the keys of the rows in ``comparison.json``, joined by dots. ``overrides`` change the
+        test, as ``{"training.evaluation_episodes": 100}`` does.
+        """
+        config = self._config_with(overrides)
+        policy = load_policy_for(self.checkpoint, config.environment.held_out(), trust=config)
+        display = make_display(quiet=self.quiet)
+        result = run_evaluation(policy, config, select_heuristics(config), self.folder, display)
+        if not self.quiet:
+            show(result.table())
+        figures = result.to_dict()
+        return pd.json_normalize(figures.get("against_random", figures["rows"])).set_index("name")
+
+    def deploy(
+        self,
+        agent: str | Callable[..., Agent] | None = None,
+        *,
+        overrides: Mapping[str, Any] | None = None,
+        log_dir: StrPath | None = None,
+        **options: Any,
+    ) -> Deployed:
+        """Run the agents as Ray actors, in your subclass of `Agent` if given, and print the summary.
+
+        ``options`` and errors are those of `deploy_agent`, such as ``steps``, ``seed`` and ``address``. By
+        default, the log goes to a new folder in the run's.
+        """
+        from camac_dra.deployment.agents import deploy_agent  # loads Ray
+
+        config = self._config_with(overrides)
+        with (
+            timestamped_folder(self.checkpoint, "deployed")
+            if log_dir is None
+            else nullcontext(log_dir) as log
+        ):
+            deployed = deploy_agent(agent, self.checkpoint, config=config, log_dir=log, **options)
+        if not self.quiet:
+            print(f"{deployed.text()}\nLog:         {log}")
+        return deployed
+
+    def _config_with(self, overrides: Mapping[str, Any] | None) -> Config:
+        settings = dict(overrides or {})
+        _, config = checkpoint_and_config(self.checkpoint, self.config, settings, trust=True)
+        return with_data_sizes(with_script_code(config), settings, trains=False, is_stored=True)
+
+
+def train(
+    problem: Callable[..., Any] | Source = None,
+    overrides: Mapping[str, Any] | None = None,
+    *,
+    size: str | None = None,
+    address: str | None = None,
+    quiet: bool = False,
+) -> Run:
+    """Train agents, compare them with their baselines, and write the run folder, as ``train`` does.
+
+    Args:
+        problem: a simulator's class or factory; or a configuration: a file, a built-in name, a dict or a
+            `Config`. With None, it is the default problem.
+        overrides: settings by dotted path. One that takes the path of code also takes the class or function.
+        size: a preset in the configuration's ``sizes``.
+        address: the Ray cluster to train on.
+        quiet: whether to print nothing but warnings, in the run's methods too.
+
+    Raises:
+        ConfigurationError: a setting or the simulator is invalid. No folder is left.
+        TrainingDivergedError: a loss, gradients or weights are not finite.
+        KeyboardInterrupt: a signal has stopped the training, after a checkpoint.
+    """
+    check_not_importing()
+    settings = dict(overrides or {})
+    if callable(problem):
+        if settings.setdefault(_FACTORY, problem) is not problem:
+            raise ConfigurationError(f"{_FACTORY}: is given twice, as the problem and among the overrides")
+        problem = None
+    elif hasattr(problem, "reset"):
+        name = type(problem).__name__
+        raise ConfigurationError(f"problem: must be a class or factory, got an instance of {name}")
+    config = with_script_code(build_config(problem, settings, size))
+    config = with_data_sizes(config, settings, trains=True)
+    quiet_ray()
+    options = SessionOptions(make_display(quiet=quiet), own_address(address))
+    with (
+        start_baselines(config, options.address),
+        Experiment.start(config, options) as experiment,
+    ):
+        folder = experiment.run.path.absolute()
+        options.display.say(f"Writing to {folder}")
+        if experiment.train() is Status.INTERRUPTED:
+            raise KeyboardInterrupt(f"stopped with a checkpoint in {folder}")
+        experiment.compare(options.display)
+        return Run(folder, experiment.best_checkpoint().absolute(), experiment.config, quiet)
+
+
+def open_run(
+    path: StrPath, overrides: Mapping[str, Any] | None = None, *, trust: bool = False, quiet: bool = False
+) -> Run:
+    """Open a run folder or a checkpoint. No code that it names is imported unless you vouch for it.
+
+    Args:
+        path: a run folder, for its best checkpoint; a checkpoint; or ``builtin:NAME``.
+        overrides: settings by dotted path, as for `train`. The code that you give here is trusted.
+        trust: whether to trust all code that the run names.
+        quiet: whether the run's methods print nothing but warnings.
+
+    Raises:
+        CheckpointError: there is no checkpoint, or it names code that is not trusted.
+        ConfigurationError: a setting is invalid, or names code of another script or notebook.
+    """
+    check_not_importing()
+    settings = dict(overrides or {})
+    checkpoint, config = checkpoint_and_config(path, None, settings, trust=trust)
+    config = with_data_sizes(with_script_code(config), settings, trains=False, is_stored=True)
+    checkpoint = checkpoint.absolute()
+    return Run(find_run_directory(checkpoint) or checkpoint, checkpoint, config, quiet)

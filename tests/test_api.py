@@ -1,0 +1,195 @@
+"""`camac_dra.train` gives the commands' results, also for code that no other process can import."""
+
+import json
+import os
+import subprocess
+import sys
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+
+import numpy as np
+import pandas as pd
+import pytest
+
+import camac_dra
+from camac_dra.run import main
+from camac_dra.training.experiment import Experiment
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from tests import notebook
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parent.parent
+CELL = Path(notebook.__file__).read_text("utf-8")
+FACTORY, BASELINES = "environment.factory", "environment.baselines"
+SHORT = {"training.num_episodes": 4, "training.evaluation_episodes": 2, "training.report": False}
+RETURN = "return_per_agent.estimate"
+
+
+@pytest.fixture
+def cell(monkeypatch):
+    """Run the user's definitions in a ``__main__`` without a file, and return that module."""
+    module = ModuleType("__main__")
+    monkeypatch.setitem(sys.modules, "__main__", module)
+    exec(CELL, vars(module))
+    return module
+
+
+@pytest.fixture
+def train(tmp_path):
+    def train(simulator, **settings):
+        short = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}
+        return camac_dra.train(simulator, short | settings, quiet=True)
+
+    return train
+
+
+def stored_rows(path):
+    return pd.json_normalize(json.loads(path.read_text("utf-8"))["rows"]).set_index("name")
+
+
+def test_importable_class_gives_a_run_that_the_commands_open(train, tmp_path, capsys):
+    run = train(notebook.Lamps, **{BASELINES: [notebook.perfect]})
+    table = run.evaluate()
+    assert capsys.readouterr() == ("", "")
+    assert table.loc["perfect", RETURN] == 5
+    assert run.policy.act(np.float32([0, 1]), "a") in (0, 1)
+    result = tmp_path / "result.json"
+    assert main(["evaluate", "--checkpoint", str(run.folder), "--trust", "--json", str(result)]) == 0
+    printed = capsys.readouterr().out
+    for path in (result, run.folder / "comparison.json"):
+        pd.testing.assert_frame_equal(stored_rows(path), table)
+    again = camac_dra.open_run(run.folder, trust=True)
+    assert (again.folder, again.checkpoint) == (run.folder, run.checkpoint)
+    pd.testing.assert_frame_equal(again.evaluate(), table)
+    assert capsys.readouterr().out == printed
+
+
+@pytest.mark.parametrize("convert", [str, build_config, lambda name: build_config(name).model_dump()])
+def test_configuration_trains_as_the_command_does(convert, tmp_path):
+    settings = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}
+    run = camac_dra.train(convert("test"), settings, quiet=True)
+    flags = [f"--{name}={value}" for name, value in settings.items()]
+    assert main(["--config", "test", *flags, "--training.name", "command", "--quiet"]) == 0
+    pd.testing.assert_frame_equal(stored_rows(tmp_path / "command/comparison.json"), run.evaluate())
+
+
+def test_overrides_change_the_evaluation_but_not_the_training(train):
+    run = train(notebook.Lamps, **{BASELINES: [notebook.perfect]})
+    assert run.evaluate({"environment.factory_options": {"prize": 3}}).loc["perfect", RETURN] == 15
+    with pytest.raises(ConfigurationError, match=r"model\.gamma: is a training setting"):
+        run.evaluate({"model.gamma": 0.5})
+
+
+def test_run_of_a_notebook_opens_when_its_code_is_given_again(cell, train, capsys):
+    code = {FACTORY: partial(cell.Lamps, prize=2), BASELINES: [cell.perfect]}
+    run = train(code[FACTORY], **code)
+    table = run.evaluate()
+    assert table.loc["perfect", RETURN] == 10
+    cause = r"environment\.factory: cannot import __main__\..*Lamps, because it was defined in a script"
+    with pytest.raises(ConfigurationError, match=cause):  # rather than take the class without its prize
+        camac_dra.open_run(run.folder, trust=True)
+    assert main(["evaluate", "--checkpoint", str(run.folder), "--trust"]) == 2
+    assert "defined in a script or notebook" in capsys.readouterr().err
+    pd.testing.assert_frame_equal(camac_dra.open_run(run.folder, code).evaluate(), table)
+
+
+def test_run_keeps_its_code_when_the_notebook_rebinds_the_name(cell, train):
+    run = train(cell.Lamps, **{BASELINES: [cell.perfect]})
+    cell.Lamps = cell.perfect = None
+    assert run.evaluate().loc["perfect", RETURN] == 5
+
+
+def test_local_network_and_lambda_reward_on_a_built_in_problem(tmp_path):
+    from examples.network import MyNetwork
+
+    class Local(MyNetwork):
+        pass
+
+    code = {"model.type": Local, "environment.reward_fn": lambda agent, allocation, resources: 1.0}
+    settings = {**SHORT, "environment.max_episode_length": 5, "training.output_dir": str(tmp_path)}
+    run = camac_dra.train(None, settings | code, quiet=True)
+    assert any(isinstance(part, Local) for part in run.policy.actors[0].modules())
+    with pytest.raises(ConfigurationError, match=r"reward_fn: was .*lambda.* pass the function again"):
+        camac_dra.open_run(run.folder, trust=True)
+    again = camac_dra.open_run(run.folder, code, quiet=True)
+    pd.testing.assert_frame_equal(again.evaluate(), stored_rows(run.folder / "comparison.json"))
+
+
+def test_opening_imports_no_code_that_is_not_trusted(train, tmp_path, monkeypatch):
+    (tmp_path / "strangers_rule.py").write_text(CELL, "utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    run = train(notebook.Lamps, **{BASELINES: ["strangers_rule.perfect"]})
+    del sys.modules["strangers_rule"]
+    for given in ({}, {FACTORY: notebook.Lamps}):
+        with pytest.raises(CheckpointError, match=r"not trusted.*strangers_rule\.perfect"):
+            camac_dra.open_run(run.folder, given)
+    table = camac_dra.open_run(run.folder, {FACTORY: notebook.Lamps, BASELINES: []}, quiet=True).evaluate()
+    assert "perfect" not in table.index
+    assert "strangers_rule" not in sys.modules
+
+
+@pytest.mark.parametrize(
+    ("simulator", "settings", "message"),
+    [
+        (notebook.Lamps, {FACTORY: notebook.perfect}, "is given twice"),
+        (notebook.Lamps, {"model.tipe": "dqn"}, r"model\.tipe: is not a setting"),
+        (notebook.Lamps(), {}, "got an instance of Lamps"),
+        (lambda: 1 / 0, {}, "raised ZeroDivisionError"),
+    ],
+)
+def test_bad_input_is_refused_and_leaves_no_folder(simulator, settings, message, train, tmp_path):
+    with pytest.raises(ConfigurationError, match=message):
+        train(simulator, **settings)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_interrupted_training_raises_and_is_not_evaluated(train, tmp_path, monkeypatch):
+    monkeypatch.setattr(Experiment, "train", lambda self: Status.INTERRUPTED)
+    with pytest.raises(KeyboardInterrupt, match="stopped with a checkpoint in"):
+        train(notebook.Lamps)
+    assert not list(tmp_path.glob("*/comparison.json"))
+
+
+def test_module_that_trains_when_a_setting_imports_it_is_refused(train, tmp_path, monkeypatch):
+    (tmp_path / "unguarded.py").write_text(f"{CELL}\nimport camac_dra\ncamac_dra.train('missing')\n", "utf-8")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(ConfigurationError, match=r"unguarded\.Lamps.*if __name__ =="):
+        train(None, **{FACTORY: "unguarded.Lamps"})
+
+
+def test_script_without_a_guard_trains_once_and_its_import_loads_nothing(tmp_path):
+    settings = {**SHORT, "environment.max_episode_length": 5, "environment.own_process": True}
+    lines = [
+        "import sys, camac_dra",
+        "assert not {'torch', 'numpy', 'pydantic', 'ray'} & sys.modules.keys()",
+        CELL,
+        f"camac_dra.train(Lamps, {settings | {'training.total_envs': 1}}, quiet=True)",
+        "print('trained', 'ray' in sys.modules)",
+    ]
+    (tmp_path / "script.py").write_text("\n".join(lines), "utf-8")
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    done = subprocess.run(
+        [sys.executable, "script.py"],
+        cwd=tmp_path,
+        env=environment,
+        capture_output=True,
+        text=True,
+        timeout=300,
+    )
+    assert (done.stdout, done.returncode) == ("trained False\n", 0), done.stderr
+    assert len(list((tmp_path / "runs").iterdir())) == 1
+
+
+@pytest.mark.usefixtures("ray_cluster")
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_code_of_a_notebook_reaches_workers_and_actors(trainer, cell, train):
+    talking = {"model.type": "communication", "environment.topology": cell.everyone}
+    run = train(cell.Lamps, **talking, **{"training.num_workers": 1, "training.trainer": trainer})
+    deployed = run.deploy(steps=6, agents_per_actor=3)
+    assert deployed.summary.decisions == 6
+    assert deployed.summary.learned_messages is not None
+    assert len(list(run.folder.glob("deployed_*/decisions.csv"))) == 1
