@@ -161,7 +161,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
         )
     else:
         config = _with_files(args, overrides, config)
-        if args.plant is not None and args.policy is not None:
+        if args.plant is not None and args.policy is not None and config.environment.factory is None:
             shop_request.check_rule(config, args.policy)
     status = _policy_status(args, request)  # now, since a run that goes on may delete the checkpoint
     if shop is None:
@@ -265,6 +265,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, refuse_allocation_options
     from camac_dra.deployment.runtime.loop import Options
+    from camac_dra.utils.schema import HAS_AGENTS
 
     chaos = ChaosSpec.parse(args.chaos)
     options = Options(
@@ -275,7 +276,8 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     if args.learn and "model.learning_rate" in settings:
         rate = {"model.learning_rate": settings.pop("model.learning_rate")}
         learning_rate = build_config(None, rate).model.learning_rate
-    folder, config = resolve_checkpoint_and_config(args, settings)
+    with HAS_AGENTS.set(args.agent is not None):
+        folder, config = resolve_checkpoint_and_config(args, settings)
     if config.environment.factory is not None:
         refuse_allocation_options(_given_options(args))
     request = Request(

@@ -17,6 +17,7 @@ from camac_dra.coordination.message_bus import Envelope, MessageBus, default_bus
 from camac_dra.coordination.message_handler import call_handler
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.foreign.values import copy_data
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed, overridden_methods
@@ -66,9 +67,11 @@ class Agent:
         model: the model that `act` uses; assign another at any time.
         bus: the bus that carries the agent's messages.
         state: the array most recently passed to `act` or `update_state`. It is a float32 array with the
-            shape of an observation.
+            shape of an observation or, in a third-party environment, a copy of the observation.
+        infos: if the agent is deployed in a third-party environment, its entry of the simulator's infos.
         messages: a deque of the received messages other than state updates, as (sender, message) pairs,
-            oldest first. When the deque is full, the oldest messages are dropped.
+            oldest first. When the deque is full, the oldest message is dropped with a warning, and a
+            deployment counts it as dead.
     """
 
     agent_id = Fixed[str](_NEW_AGENT)
@@ -120,9 +123,12 @@ class Agent:
         may_lack_model = isinstance(env, DeployedEnvironment) or overridden_methods(self, Agent, ["act"])
         if model is not None or not may_lack_model:
             self._wrapped_model = model, make_policy(model, env, seed)
-        self.bus = _choose_bus(bus, env, agent_id)
-        self._shape = env.observation_space.shape
-        self.state: np.ndarray = np.zeros(self._shape, np.float32)
+        self.bus = _choose_bus(bus, env)
+        self._is_third_party = isinstance(env, DeployedEnvironment) and env.is_third_party
+        self._shape = env.observation_space.shape or ()
+        self.state: Any = np.zeros(self._shape, np.float32)
+        if self._is_third_party:
+            self.infos: dict[str, Any] = {}
         self._sync = StateSync(agent_id, self.bus, topic=TOPIC)
         self._steps = 0  # number of state updates so far
         self._episode = 0  # `Environment.episodes_begun` at the last decision
@@ -133,6 +139,7 @@ class Agent:
         self._read_at = 0.0  # when the neighbours' published states were last read
         self._received_at: dict[str, float] = {}  # when each agent's last state update arrived
         self._neighbor_states: dict[str, np.ndarray] = {}
+        self._former_neighbors: set[str] = set()  # at the last reading of their states
         self.messages: deque[tuple[str | None, dict[str, Any]]] = deque(maxlen=keep_messages)
         self._counts: Counter[str] = Counter()
         previous = _LOCAL_AGENTS.get((id(self.bus), agent_id))
@@ -144,7 +151,9 @@ class Agent:
 
     @property
     def neighbors(self) -> list[str]:
-        """The IDs of this agent's neighbours in the environment's topology."""
+        """The IDs of this agent's neighbours in the topology, or in a simulator's current step."""
+        if isinstance(self.env, DeployedEnvironment):
+            return self.env.neighbors()
         return self.env.topology.get_neighbors(self.agent_id)
 
     @property
@@ -159,8 +168,12 @@ class Agent:
         is_stale = self._read_at <= max(self._shared[0], now - _CACHE_SECONDS)
         if is_stale or isinstance(self.env, DeployedEnvironment):  # whose bus has a cache of its own
             self._read_at = now
+            neighbors = self.neighbors
+            for name in self._former_neighbors.difference(neighbors, self._received_at):
+                self._neighbor_states.pop(name, None)
+            self._former_neighbors = set(neighbors)
             with contextlib.suppress(BusClosedError):
-                self.read_states(self.neighbors)
+                self.read_states(neighbors)
         return self._neighbor_states
 
     @neighbor_states.setter
@@ -175,7 +188,7 @@ class Agent:
         """
         return self.env.agents.get(self.agent_id) is self
 
-    def act(self, observation: np.ndarray) -> Any:
+    def act(self, observation: Any) -> Any:
         """Select an action for an observation, and store the observation as the agent's state.
 
         A recurrent policy's hidden state is reset whenever the environment has started a new episode.
@@ -220,7 +233,7 @@ class Agent:
             )
         self._decided_at = now
 
-    def _decide_deployed(self, observation: np.ndarray) -> Any:
+    def _decide_deployed(self, observation: Any) -> Any:
         """Return the result of `act`, and update the state and the counters if an override did not."""
         steps, decisions = self._steps, self._counts["decisions"]
         action = self.act(observation)
@@ -229,7 +242,7 @@ class Agent:
         self._counts["decisions"] = decisions + 1
         return action
 
-    def update_state(self, new_state: np.ndarray) -> None:
+    def update_state(self, new_state: Any) -> None:
         """Replace the agent's state with a copy of ``new_state``, which has the shape of an observation.
 
         The state is published on the first call, and then once every ``sync_interval`` calls.
@@ -237,10 +250,13 @@ class Agent:
         Raises:
             AgentError: ``new_state`` has the wrong shape or is not finite. The state is left unchanged.
         """
-        name = f"{self.agent_id}: state"
-        state = check_array(name, new_state, AgentError, self._shape).astype(np.float32)
-        check_each(name, state, np.isfinite(state), "finite", AgentError)
-        if not isinstance(self.state, np.ndarray):
+        if self._is_third_party:
+            state = copy_data(new_state)
+        else:
+            name = f"{self.agent_id}: state"
+            state = check_array(name, new_state, AgentError, self._shape).astype(np.float32)
+            check_each(name, state, np.isfinite(state), "finite", AgentError)
+        if not isinstance(self.state, np.ndarray) and not (self._is_third_party and self._steps):
             warn_once(f"{type(self).__name__}.state is overwritten by each observation. Choose another name")
         self.state = state
         if self._steps % self.env.coordination.sync_interval == 0:
@@ -257,7 +273,7 @@ class Agent:
             BusClosedError: the bus is closed.
         """
         if self._is_active:
-            self._shared = time.time(), self.state.copy()
+            self._shared = time.time(), copy_data(self.state)
             self._sync.update(dict(zip((TIME, STATE), self._shared, strict=True)))
             self._sync.share()
 
@@ -320,6 +336,12 @@ class Agent:
         if message.get("type") == STATE_UPDATE:
             self._store_state(sender_id, message)
         else:
+            if len(self.messages) == self.messages.maxlen:
+                self._counts["dropped"] += self._envelope_sender is not None
+                warn_once(
+                    f"{type(self).__name__}.messages is full, so the oldest messages are dropped. Remove "
+                    "those that were read, raise keep_messages, or override receive_message"
+                )
             self.messages.append((sender_id, message))
         self._counts["received"] += 1
 
@@ -406,11 +428,11 @@ class Agent:
             self._received_at[sender_id] = time.time()
 
 
-def _choose_bus(bus: MessageBus | None, env: Environment, agent_id: str) -> MessageBus:
+def _choose_bus(bus: MessageBus | None, env: Environment) -> MessageBus:
     if isinstance(env, DeployedEnvironment):
-        if bus not in (None, env.bus_of(agent_id)):
+        if bus not in (None, env.bus):
             raise AgentError("bus: a deployed agent must use the deployment's bus. Omit this argument")
-        return env.bus_of(agent_id)
+        return env.bus
     if bus is None:
         return default_bus()
     check_instance("bus", bus, MessageBus, AgentError)

@@ -1,9 +1,8 @@
 """The environment as an agent in a Ray actor sees it: names, spaces and topology, without a simulation."""
 
+import copy
 from collections.abc import Callable
 from typing import Any, NoReturn
-
-from gymnasium import spaces
 
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment.adapters.dicts import Environment
@@ -17,36 +16,49 @@ class DeployedEnvironment(Environment):
 
     Attributes:
         agents: the agents of this process only.
-        episodes_begun: rises by one before this process's first decision in each episode.
-        bus_of: returns an agent's bus, given its ID.
+        episodes_begun: the number of episodes since the deployment began, the same in all processes.
+        is_third_party: whether observations and actions are those of a simulator.
+        observation_space, action_space, bus: the agent's own.
+        neighbors: returns the agent's neighbours in the current decision.
     """
+
+    bus: MessageBus
+    neighbors: Callable[[], list[str]]
 
     def __init__(
         self,
         config: EnvironmentConfig,
         coordination: CoordinationConfig,
-        topology: Topology,
-        observation_space: spaces.Box,
-        action_space: spaces.Space[Any],
-        bus_of: Callable[[str], MessageBus],
+        agent_ids: list[str],
+        topology: Topology | None,
     ) -> None:
         """Describe the problem; no simulation is built."""
         self.config = config.model_dump()
         self.coordination = coordination
         self.agents = {}
-        self.agent_ids = config.agent_ids
-        self.resource_ids = config.resource_ids
-        self.observation_space = observation_space
-        self.action_space = action_space
+        self.agent_ids = agent_ids
+        self.is_third_party = config.factory is not None
+        self.resource_ids = [] if self.is_third_party else config.resource_ids
         self.running = True
         self.episodes_begun = 1
-        self.bus_of = bus_of
         self._topology = topology
-        topology.add_edge = _refuse_topology_change  # type: ignore[method-assign]
+        if topology is not None:
+            topology.add_edge = _refuse_topology_change  # type: ignore[method-assign]
+
+    def of_agent(
+        self, bus: MessageBus, observation_space: Any, action_space: Any, neighbors: Callable[[], list[str]]
+    ) -> DeployedEnvironment:
+        """Return one agent's view, which shares ``agents`` with the others."""
+        view = copy.copy(self)
+        view.bus, view.neighbors = bus, neighbors
+        view.observation_space, view.action_space = observation_space, action_space
+        return view
 
     @property
     def topology(self) -> Topology:
         """The communication graph, which cannot be changed."""
+        if self._topology is None:
+            raise AgentError("env.topology: a simulator's neighbours change. Use the agent's neighbors")
         return self._topology
 
     @topology.setter

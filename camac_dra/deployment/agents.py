@@ -13,6 +13,7 @@ from camac_dra.utils.cluster.ray_session import own_address
 from camac_dra.utils.config.config_loader import Source, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.schema import HAS_AGENTS
 
 
 def deploy_agent(
@@ -58,10 +59,11 @@ def deploy_agent(
         raise ConfigurationError("agent: is required without a checkpoint, got None")
     address = own_address(address)
     folder = None
-    if checkpoint is None:
-        settings = build_config(config, overrides)
-    else:
-        folder, settings = checkpoint_and_config(checkpoint, config, dict(overrides or {}), trust=trust)
+    with HAS_AGENTS.set(True):
+        if checkpoint is None:
+            settings = build_config(config, overrides)
+        else:
+            folder, settings = checkpoint_and_config(checkpoint, config, dict(overrides or {}), trust=trust)
     options = Options(
         agents_per_actor, quorum, interval=interval, shadow=shadow, chaos=ChaosSpec.parse(chaos)
     )

@@ -4,6 +4,7 @@ Run it with ``python experiments/benchmarks/user_agents.py [--quick] [--only PAR
 policies have random weights, and the deployments of one comparison take turns.
 
 - overhead: ten agents that override nothing, against ``deploy`` without ``--agent``.
+- junction: the same for the talking cars of ``examples/junction.py``.
 - scaling: 100 and 1,000 agents on a ring in four processes, each with a message to both neighbours.
 - kills: numbered messages among eight agents in four processes, during ten kills of agent and bus actors.
 - topology: 1,000 agents with ``model.type: communication``, on the complete topology and on a grid.
@@ -12,11 +13,12 @@ policies have random weights, and the deployments of one comparison take turns.
 import argparse
 import json
 import os
+import sys
 import tempfile
 import time
 from collections import defaultdict
-from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -28,13 +30,17 @@ from _cpu_time import cpu_seconds
 
 from camac_dra.coordination import Agent, SimulatedPlant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.deployment.runtime.user_agents.deployment import UserAgentDeployment
+from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
+from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
+from camac_dra.deployment.runtime.user_agents.host import AgentSpec
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import PolicyMapping
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.cluster.ray_settings import start_ray
 from camac_dra.utils.config.config_loader import build_config
 
+ROOT = Path(__file__).resolve().parents[2]
 ROUNDS = 5  # turns of each deployment in a comparison
 WARM_UP = 3  # decisions
 
@@ -97,11 +103,32 @@ def start(agent: Callable[..., Agent] | None, per_actor: int, **settings: Any) -
     plant = SimulatedPlant(config.environment, 0)
     team = PolicyMapping.of(plant.env)
     policy = JointPolicy([make_actor(config, team, torch.Generator().manual_seed(0))], team)
-    kind: Any = Deployment if agent is None else partial(UserAgentDeployment, agent)
-    return kind(plant, policy, config.coordination, Options(per_actor))
+    return Deployment(
+        plant, policy, config.coordination, Options(per_actor), agent=agent and AgentSpec(agent)
+    )
 
 
-def side_by_side(starts: Sequence[Callable[[], Deployment]], decisions: int) -> list[dict[str, Any]]:
+@contextmanager
+def start_junction(agent: Callable[..., Agent] | None, per_actor: int) -> Iterator[ThirdPartyDeployment]:
+    """Deploy the talking cars of ``examples/junction.py``, as `start` does for the allocation problem."""
+    config = build_config(ROOT / "examples" / "junction.yaml", {"training.check_memory": False})
+    with closing(task_for(config, probe=False).make_env(1, 0)) as env:
+        team = PolicyMapping.of(env)
+    policy = JointPolicy(
+        [make_actor(config, team, torch.Generator().manual_seed(0))], team, config, "sampled"
+    )
+    policy.seed(0)
+    spec = agent and AgentSpec(agent)
+    with (
+        closing(ThirdPartyPlant(config.environment, None, 0, 60.0)) as plant,
+        ThirdPartyDeployment(
+            plant, policy, config.coordination, Options(per_actor), agent=spec
+        ) as deployment,
+    ):
+        yield deployment
+
+
+def side_by_side(starts: Sequence[Callable[[], Any]], decisions: int) -> list[dict[str, Any]]:
     """Return each deployment's median wall-clock and CPU seconds per decision over the rounds."""
     with ExitStack() as stack:
         deployments = [stack.enter_context(each()) for each in starts]
@@ -118,7 +145,7 @@ def side_by_side(starts: Sequence[Callable[[], Deployment]], decisions: int) -> 
     assert not any(summary.fallbacks for summary in summaries), [each.problems for each in deployments]
     medians = np.median(seconds, axis=1) / decisions
     return [
-        {"wall": wall, "cpu": cpu, "granted": summary.granted_to, "messages": summary.agent_messages}
+        {"wall": wall, "cpu": cpu, "reward": summary.reward, "messages": summary.agent_messages}
         for (wall, cpu), summary in zip(medians.tolist(), summaries, strict=True)
     ]
 
@@ -134,13 +161,26 @@ def compared(title: str, first: dict[str, Any], second: dict[str, Any]) -> dict[
 
 
 def overhead(quick: bool) -> list[dict[str, Any]]:
-    """Compare ten agents without and with ``--agent``, whose grants must be equal."""
+    """Compare ten agents without and with ``--agent``, whose rewards must be equal."""
     rows = []
     for per_actor in (5,) if quick else (5, 1):
         starts = [partial(start, agent, per_actor) for agent in (None, Plain)]
         without, plain = side_by_side(starts, 10 if quick else 200)
-        assert without["granted"] == plain["granted"]
+        assert without["reward"] == plain["reward"]
         rows.append(compared(f"without and with --agent, {10 // per_actor} processes", without, plain))
+    return rows
+
+
+def junction(quick: bool) -> list[dict[str, Any]]:
+    """Compare the junction's 14 cars without and with ``--agent``, whose rewards must be equal."""
+    rows = []
+    for per_actor in (7,) if quick else (14, 7, 2):
+        starts = [partial(start_junction, agent, per_actor) for agent in (None, Plain)]
+        without, plain = side_by_side(starts, 10 if quick else 200)
+        assert without["reward"] == plain["reward"]
+        rows.append(
+            compared(f"junction without and with --agent, {14 // per_actor} processes", without, plain)
+        )
     return rows
 
 
@@ -207,7 +247,7 @@ def audit(logs: list[list[list[Any]]]) -> dict[str, int]:
     }
 
 
-PARTS = {"overhead": overhead, "scaling": scaling, "kills": kills, "topology": topology}
+PARTS = {"overhead": overhead, "junction": junction, "scaling": scaling, "kills": kills, "topology": topology}
 
 
 def main() -> None:
@@ -219,6 +259,7 @@ def main() -> None:
     parser.add_argument("--json", metavar="FILE", type=Path, help="Also write the results to FILE as JSON.")
     parser.add_argument("--only", choices=PARTS, help="Run only this part.")
     arguments = parser.parse_args()
+    sys.path.insert(0, str(ROOT))  # for the examples
     start_ray(num_cpus=2)
     try:
         results = {

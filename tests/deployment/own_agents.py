@@ -15,9 +15,9 @@ from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.deployment.runtime import loop
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.fleet import Fleet
-from camac_dra.deployment.runtime.user_agents import host, output
+from camac_dra.deployment.runtime.user_agents import output
 from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
-from camac_dra.deployment.runtime.user_agents.deployment import UserAgentDeployment
+from camac_dra.deployment.runtime.user_agents.host import AgentSpec
 
 
 class Plain(Agent):
@@ -103,7 +103,7 @@ class ThreadFleet(Fleet):
         """Replace a host at once. An answer that it has not sent is lost."""
         self._unsent.pop(index, None)
         client = self._bus._client
-        for name in (self.hosts[index]._mailbox, mailbox_of(index)):
+        for name in (self.hosts[index].host._mailbox, mailbox_of(index)):
             client.drop_inbox(client.inbox(name), "killed")
         self.on_loss(index)
         self.hosts[index] = self._build(self._specs[index])
@@ -120,24 +120,31 @@ class ThreadFleet(Fleet):
         self.supervise()
         return {index: answer for index, answer in answers.items() if index not in self.slow}
 
-    def call_idle(self, method, seconds):
-        for index in self.idle:
-            self.on_answer(index, getattr(self.hosts[index], method)())
+    def call(self, method, indices, seconds):
+        answers = {index: getattr(self.hosts[index], method)() for index in indices}
+        for index, answer in answers.items():
+            self.on_answer(index, answer)
+        return answers
 
     def get_status(self, index, agent, seconds):
         return self.hosts[index].get_status(agent)
 
 
-def local_deployment(agent, config, policy=None, per_actor=1, plant=None, **options):
-    """Return a deployment whose hosts run in this process; without a user's ``agent`` if that is None."""
-    plant = plant or SimulatedPlant(config.environment, 3)
-    arguments = plant, policy or host.NoPolicy(), config.coordination, Options(per_actor, **options)
+def in_this_process():
+    """Return a context in which new deployments run their hosts in this process."""
 
     def local_bus(timeout, *, backend, **keywords):
         return MessageBus(timeout, backend="local", **keywords)
 
-    with mock.patch.multiple(loop, Fleet=ThreadFleet, MessageBus=local_bus):
-        return Deployment(*arguments) if agent is None else UserAgentDeployment(agent, *arguments)
+    return mock.patch.multiple(loop, Fleet=ThreadFleet, MessageBus=local_bus)
+
+
+def local_deployment(agent, config, policy=None, per_actor=1, plant=None, seed=0, **options):
+    """Return a deployment whose hosts run in this process; without a user's ``agent`` if that is None."""
+    plant = plant or SimulatedPlant(config.environment, 3)
+    spec = agent and AgentSpec(agent, seed)
+    with in_this_process():
+        return Deployment(plant, policy, config.coordination, Options(per_actor, **options), agent=spec)
 
 
 def agents_of(deployment):
@@ -146,4 +153,4 @@ def agents_of(deployment):
 
 
 def counts_of(deployment):
-    return +Counter(vars(deployment.summary().agent_messages))
+    return +Counter(vars(deployment.agent_messages))

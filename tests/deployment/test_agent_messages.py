@@ -188,6 +188,41 @@ def test_messages_to_a_closed_agent_are_dead():
         assert counts_of(deployment) == {"sent": 24, "delivered": 12, "dead": 4, "waiting": 8}
 
 
+def test_messages_that_a_full_mailbox_drops_are_dead():
+    class Forgetful(Agent):
+        def __init__(self, *arguments):
+            super().__init__(*arguments, keep_messages=2)
+
+        def act(self, observation):
+            self.read = len(self.messages)
+            self.messages.clear()
+            self.bus.broadcast(self.id, {})
+            return 0
+
+    with local_deployment(Forgetful, make_config()) as deployment:
+        assert deployment.run(2).fallbacks == {}
+        assert sum(agent.read for agent in agents_of(deployment).values()) == 8
+        assert counts_of(deployment) == {"sent": 24, "delivered": 8, "dead": 4, "waiting": 12}
+
+
+def test_message_that_a_thread_sends_while_a_batch_leaves_or_after_the_last_decision_is_not_lost(monkeypatch):
+    with local_deployment(Greedy, make_config()) as deployment:
+        agents = agents_of(deployment)
+        interruptions = [{"number": 1}]
+
+        def send_and_interrupt(*arguments):
+            while interruptions:
+                assert agents["agent_0"].send_message("agent_1", interruptions.pop())
+            return send_batch(*arguments)
+
+        monkeypatch.setattr("camac_dra.deployment.runtime.user_agents.batches.send_batch", send_and_interrupt)
+        agents["agent_0"].send_message("agent_1", {"number": 0})
+        deployment.run(3)
+        agents["agent_0"].send_message("agent_1", {"number": 2})
+    assert [message["number"] for _, message in agents["agent_1"].messages] == [0, 1]
+    assert counts_of(deployment) == {"sent": 3, "delivered": 2, "waiting": 1}
+
+
 def test_full_batch_refuses_further_messages_and_is_delivered():
     class Bulky(Greedy):
         def act(self, observation):

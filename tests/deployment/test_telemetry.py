@@ -20,7 +20,7 @@ def outcome(served: list[float], load: float = 0.5) -> Effect:
 
 
 def summary_of(telemetry: Telemetry):
-    return telemetry.summary(9.0, 2, [3.0], {"admitted": 5})
+    return telemetry.summary(telemetry.runtime_summary(9.0, 2, [3.0], {"admitted": 5}))
 
 
 def test_metrics_match_the_recorded_decisions() -> None:
@@ -89,7 +89,9 @@ def test_share_of_work_done_on_time_is_reported_when_work_has_deadlines(
             telemetry.add(Decision(no_grants), no_grants, effect, 0.1, 0.1, False)["allocation/on_time"]
         )
     assert shares == [1.0, 1.0, 0.9999]
-    summary = telemetry.summary(1.0, 0, [], {}, [Shortfall("b", "cpu", 0.75, CAPACITY_EXHAUSTED)])
+    summary = telemetry.summary(
+        telemetry.runtime_summary(1.0, 0, [], {}), [Shortfall("b", "cpu", 0.75, CAPACITY_EXHAUSTED)]
+    )
     assert summary.on_time == 0.9999
     lines = module.summary_lines(summary)
     assert lines["On time"] == line

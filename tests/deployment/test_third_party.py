@@ -519,9 +519,9 @@ def test_a_failing_plant_ends_with_a_summary_and_an_error(run, tmp_path, capsys)
                 "--quorum 0.5",
                 "--protocol none",
                 "--price prices.csv",
-                "--policy greedy",
             )
         ),
+        ("--policy greedy", "--policy: must be one of"),
         ("--schedule out.csv", "--schedule: this problem makes no schedules"),
         ("--plant cgroups:some/folder", "--plant: with environment.factory, must be the dotted path"),
         ("--plant nowhere.System", "--plant: "),

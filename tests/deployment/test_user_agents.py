@@ -1,7 +1,10 @@
 """A user's Agent in the agent processes: its decisions, its model, its environment and its errors."""
 
 import asyncio
+import contextlib
+import random
 import sys
+import time
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -12,7 +15,8 @@ import torch
 
 from camac_dra.coordination import Agent, MessageBus, SimulatedPlant
 from camac_dra.deployment import deploy_agent
-from camac_dra.deployment.runtime.user_agents.deployment import load_agent_class
+from camac_dra.deployment.runtime.user_agents import host
+from camac_dra.deployment.runtime.user_agents.loading import load_agent_class
 from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
@@ -202,6 +206,53 @@ def test_agents_see_new_episodes_and_are_closed_at_the_end(capsys):
     assert not deployment.problems
 
 
+def test_replacement_has_the_episode_count_of_the_others():
+    with local_deployment(Greedy, make_config(), per_actor=2) as deployment:
+        deployment.run(STEPS)
+        deployment.fleet.kill(1)
+        deployment.step()
+        assert [agent.env.episodes_begun for agent in agents_of(deployment).values()] == [2] * 4
+
+
+def test_each_agent_has_its_own_time_to_close_and_one_that_is_cut_off_is_named(monkeypatch):
+    closed = []
+
+    class Saving(Greedy):
+        def close(self):
+            while self.id == "agent_1":
+                with contextlib.suppress(Exception):
+                    time.sleep(60.0)
+            closed.append(self.id)
+
+    monkeypatch.setattr(host, "close_seconds", lambda timeout: 0.5)
+    with local_deployment(Saving, make_config(), per_actor=4) as deployment:
+        deployment.step()
+    assert closed == ["agent_0", "agent_2", "agent_3"]
+    assert "close() of agent_1 was cut off after 0.5 s" in str(deployment.failure)
+
+
+def test_agents_of_a_process_that_hangs_while_closing_are_named():
+    with local_deployment(Greedy, make_config(), per_actor=2) as deployment:
+        call = deployment.fleet.call
+        deployment.fleet.call = lambda method, indices, seconds: call(method, {0} & set(indices), seconds)
+    assert "close() did not finish for agent_2, agent_3" in str(deployment.failure)
+
+
+def test_seed_reaches_every_generator_and_agents_draw_different_numbers():
+    class Drawing(Greedy):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            own = np.random.default_rng().random(), self.env.action_space.np_random.random()
+            self.drawn = (*own, random.random(), np.random.rand(), torch.rand(1).item())  # noqa: NPY002
+
+    def drawn(seed, per_actor):
+        with local_deployment(Drawing, make_config(), per_actor=per_actor, seed=seed) as deployment:
+            return [number for agent in agents_of(deployment).values() for number in agent.drawn]
+
+    assert drawn(1, 1) == drawn(1, 4)
+    assert len({*drawn(1, 4), *drawn(2, 4)}) == 2 * 4 * 5
+
+
 @pytest.mark.parametrize("protocol", ["none", "centralized", "gossip"])
 def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol, caplog):
     class MostlyBroken(Broken):
@@ -228,8 +279,8 @@ def test_error_is_shown_once_and_counted_and_only_its_agents_fall_back(protocol,
 @pytest.mark.parametrize(
     ("act", "message"),
     [
-        (lambda self, _: None, "Failing.act must return an action in Discrete(10), got None"),
-        (lambda self, _: 10, "must return an action in Discrete(10), got 10"),
+        (lambda self, _: None, "Failing.act returned an invalid action: an action must be in Discrete(10)"),
+        (lambda self, _: 10, "must be in Discrete(10), got 10"),
         (lambda self, _: 2.5, "got 2.5"),
         (lambda self, _: [1, [2]], "got [1, [2]]"),
         (lambda self, _: Mock(side_effect=asyncio.CancelledError)(), "raised asyncio.CancelledError"),
@@ -278,7 +329,7 @@ def test_constructor_must_keep_the_deployments_bus_and_call_the_base_class():
         MessageBus(backend="local") as bus,
         pytest.raises(WorkerStartError, match="must use the deployment's bus"),
     ):
-        local_deployment(lambda *arguments: Greedy(*arguments, bus=bus), make_config())
+        local_deployment(partial(Greedy, bus=bus), make_config())
     with pytest.raises(WorkerStartError, match=r"Forgetful.__init__ must call super\(\).__init__"):
         local_deployment(Forgetful, make_config())
 
@@ -331,10 +382,6 @@ def test_unsuitable_class_is_refused_before_ray_starts(agent, message):
         ("--policy greedy", "--agent: cannot be used with --policy"),
         ("--learn", "--agent: cannot be used with --learn"),
         ("--action_mode sampled", "--action_mode: applies only to the trained agents of a --checkpoint"),
-        (
-            "--environment.factory examples.pipe.Pipe --environment.max_episode_length 5",
-            "--agent: cannot be used with environment.factory",
-        ),
         ("--config order_book --plant http://127.0.0.1:9/", "--agent: cannot be used with a running shop"),
         ("--plant slurm:", "--agent: does not apply"),
     ],

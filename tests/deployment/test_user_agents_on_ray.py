@@ -2,19 +2,20 @@
 
 import json
 import logging
+import os
 import sys
 from collections import defaultdict
 from functools import partial
 from unittest import mock
 
+import numpy as np
 import pytest
 
 from camac_dra.coordination import Agent, Protocol, SimulatedPlant
 from camac_dra.deployment import deploy_agent
-from camac_dra.deployment.runtime.deployment import Options
+from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.fleet import Fleet
-from camac_dra.deployment.runtime.user_agents.deployment import UserAgentDeployment
-from camac_dra.deployment.runtime.user_agents.host import NoPolicy
+from camac_dra.deployment.runtime.user_agents.host import AgentSpec
 from camac_dra.run import main
 from camac_dra.utils.errors import ConfigurationError, FleetError, ProtocolError
 from tests.deployment.own_agents import Numbering, read_events
@@ -33,7 +34,7 @@ def empty_folder(tmp_path, monkeypatch):
 def start(agent, timeout=PATIENT):
     config = make_config(message_timeout=timeout)
     plant = SimulatedPlant(config.environment, 0)
-    return UserAgentDeployment(agent, plant, NoPolicy(), config.coordination, Options(2))
+    return Deployment(plant, None, config.coordination, Options(2), agent=AgentSpec(agent))
 
 
 def test_command_runs_the_class_with_the_checkpoints_policy(tmp_path, capsys):
@@ -59,13 +60,18 @@ def test_command_fails_if_no_decision_was_the_agents_own(capsys, caplog):
 
 
 def test_function_takes_a_local_class_with_a_plant_in_shadow_mode_and_shows_its_output(capsys, caplog):
+    caplog.set_level(logging.INFO, "mine")
+
     class Talking(Agent):
+        visits = np.zeros(1)
+
         def receive_message(self, message):
             print(self.id, "heard", message["from"])
 
         def act(self, observation):
+            self.visits += 1  # Ray's own arguments are read-only
             if self.id == "agent_0":
-                logging.getLogger("mine").warning(
+                logging.getLogger("mine").info(
                     "knows %d states", len(self.neighbor_states), extra={"agent": self}
                 )
                 print("to stderr", file=sys.stderr)
@@ -93,6 +99,15 @@ def test_error_of_the_constructor_shows_its_traceback():
         FleetError, match=r"(?s)of agent_0 raised:\nTraceback.*on_ray.py.*OSError: no licence$"
     ):
         deploy_agent(Unbuildable, agents_per_actor=10)
+
+
+def test_crash_in_the_constructor_is_called_a_death():
+    class Crashing(Numbering):
+        def __init__(self, *arguments):
+            os._exit(7)
+
+    with pytest.raises(FleetError, match="an agent process died while it was starting"):
+        deploy_agent(Crashing, agents_per_actor=10)
 
 
 def test_address_is_refused_in_a_process_that_is_connected_already():

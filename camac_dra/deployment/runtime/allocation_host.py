@@ -4,10 +4,12 @@ Axes: n agents of one process, R resources, K capacity groups.
 """
 
 import contextlib
+import math
 from dataclasses import replace
 from typing import Any
 
 import numpy as np
+from gymnasium import spaces
 
 from camac_dra.coordination.agreement import (
     OBJECTIVES,
@@ -20,19 +22,18 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant_state import PlantState
 from camac_dra.coordination.state_sync import StateSync
 from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
-from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
-from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs, fallback_requests
+from camac_dra.deployment.runtime.host import Host, HostSpec, Turn
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import capacity_per_served_unit, price_at
+from camac_dra.environment.allocation.market import PRICES, capacity_per_served_unit, price_at
 from camac_dra.environment.mailbox import Links, draw_losses, edge_delays
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.deciding import Decider, Heard, SilentDecider
 from camac_dra.training.online_learning import make_online_learner
-from camac_dra.utils.errors import BusClosedError
+from camac_dra.utils.errors import ActionError, AgentError, BusClosedError, check_array
 
 
 class AgentHost(Host):
@@ -45,13 +46,14 @@ class AgentHost(Host):
     decision, and then every ``coordination.sync_interval`` decisions.
     """
 
-    def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
-        """Load the policy and register with the bus."""
+    def __init__(self, spec: HostSpec, bus: MessageBus, observation_space: Any = None) -> None:
+        """Load the policy and register with the bus. A `DelegatingHost` needs the ``observation_space``."""
         super().__init__(spec, bus)
+        self._observation_space = observation_space
         environment = spec.environment
         coordination = spec.coordination
         self._learner = _make_learner(spec)
-        self._decider = make_decider(spec.policy, self.agent_indices)
+        self._decider = self.make_decider(self.agent_indices)
         constraints = Constraints.from_config(environment)
         self._fair_share = constraints.fair_share[self.agent_indices]  # (n, R), nominal
         topology = Topology.generate(
@@ -61,8 +63,9 @@ class AgentHost(Host):
         self._objective = OBJECTIVES[coordination.objective]
         self._bids = environment.action_type == "bids"
         self._environment = environment
-        self._topology = topology
+        self.topology = topology
         self._mailboxes = spec.mailboxes
+        self._agent_ids = list(spec.mailboxes)
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
@@ -92,6 +95,22 @@ class AgentHost(Host):
     def finish_update(self, seconds: float) -> LearningProgress | None:
         """Wait at most ``seconds`` for a learning update to finish; return the agents' learning progress."""
         return None if self._learner is None else self._learner.finish(seconds)
+
+    def own_spaces(self, agent: int) -> tuple[spaces.Space[Any], spaces.Space[Any]]:
+        """Return the observation space and the action space, which all agents share."""
+        return self._observation_space, self._reader.space
+
+    def neighbours(self, agent: int) -> list[str]:
+        """Return the IDs of an agent's neighbours in the topology."""
+        return self.topology.get_neighbors(self._agent_ids[agent])
+
+    def to_inputs(self, agent: int, observation: Any, row: np.ndarray, mask: None) -> tuple[np.ndarray, None]:
+        """Return the observation as float32, which needs no conversion and has no mask."""
+        return check_array("observation", observation, AgentError, row.shape).astype(np.float32), None
+
+    def own_action(self, agent: int, action: np.ndarray) -> Any:
+        """Return a copy of an action; an int if it is discrete."""
+        return action.item() if action.ndim == 0 else action.copy()
 
     def _links(self, inputs: DecisionInputs) -> Links:
         step, agents = inputs.state.step, self.agent_indices
@@ -138,9 +157,9 @@ class AgentHost(Host):
 
     def get_status(self, agent: int) -> dict[str, Any]:
         """Return the status of the agent with this index; see `Deployment.get_status`."""
-        names = self._environment.agent_ids
+        names = self._agent_ids
         resources = self._environment.resource_ids
-        neighbors = self._topology.get_neighbors(names[agent])
+        neighbors = self.neighbours(agent)
         mailboxes = {self._mailboxes[name] for name in neighbors}
         self._sync.read(
             mailbox for mailbox in mailboxes if (mailbox in self._cut) == (self._mailbox in self._cut)
@@ -173,11 +192,45 @@ class AgentHost(Host):
     ) -> tuple[np.ndarray, CommunicationCost]:
         """Return the agents' requests (n, R) or bids (n, P, R), and the cost of their learned messages."""
         state: PlantState = inputs.state
-        actions, _, cost = self._act(self._observations(state), inputs, started)
-        intended = self._reader.from_agent_actions(
-            actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
-        )
+        observations = self._observations(state)
+        decider = self._decider
+        if self._learner is not None:
+            self._learner.observe(state.step, observations)
+            decider = self._learner.decider
+        proposal, cost = None, CommunicationCost()
+        if self._policy is not None:
+            proposal, cost = self._propose(decider, observations, None, inputs, started)
+            if self.delegate is None:
+                return self._requests(state, slice(None), proposal.actions), cost
+        intended = fallback_requests(state, len(PRICES) if self._bids else None)  # unless the agent decides
+
+        def submit(position: int, action: Any) -> None:
+            try:
+                own = slice(position, position + 1)
+                intended[own] = self._requests(state, own, self._as_row(action))
+            except TypeError, ValueError, RuntimeError:
+                raise ActionError(f"an action must be in {self._reader.space}, got {action!r:.80}") from None
+
+        views = {n: (observations[n].copy(), None) for n in np.flatnonzero(state.present).tolist()}
+        assert self.delegate is not None
+        self.delegate(Turn(proposal, views, submit), started)
         return intended, cost
+
+    def _requests(self, state: PlantState, own: slice, actions: np.ndarray) -> np.ndarray:
+        """Return the requests that the ``actions`` of some of this process's agents stand for."""
+        menu = None if state.menu is None else state.menu[own]
+        pending = None if state.pending is None else state.pending[own]
+        return self._reader.from_agent_actions(
+            actions, self.agent_indices[own], state.askable[own], state.fair_share[own], menu, pending
+        )
+
+    def _as_row(self, action: Any) -> np.ndarray:
+        """Return an action as a batch of one. A number stands for an array of one number, and vice versa."""
+        shape = self._reader.space.shape or ()
+        array = np.asarray(action)
+        if array.size == math.prod(shape) == 1:
+            array = array.reshape(shape)
+        return array[None]
 
     def _observations(self, state: PlantState) -> np.ndarray:
         """Return the plant's observations, with the last price if the agents negotiate it themselves."""
@@ -185,25 +238,6 @@ class AgentHost(Host):
             return state.observations
         needed = 1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
         return with_premium(state.observations, price_at(self._negotiator.level) * needed)
-
-    def _act(
-        self, observations: np.ndarray, inputs: DecisionInputs, started: float
-    ) -> tuple[np.ndarray, Heard | None, CommunicationCost]:
-        """Return the policy's actions (n, *action_shape), the messages that preceded them, and their cost."""
-        decider = self._decider
-        if self._learner is not None:
-            self._learner.observe(inputs.state.step, observations)
-            decider = self._learner.decider
-        prepared = decider.prepare(observations[None])
-        heard, cost = self._exchange_messages(prepared, inputs, started)
-        return decider.act(prepared, heard)[0], heard, cost
-
-
-def make_decider(policy: BatchPolicy, agents: np.ndarray) -> Decider:
-    """Return the decider of a process's agents, with the weights of training."""
-    if isinstance(policy, JointPolicy):
-        return policy.decider(agents)
-    return SilentDecider(lambda observations: policy.actions(observations, agents))
 
 
 def _make_learner(spec: HostSpec) -> BackgroundLearner | None:

@@ -25,12 +25,8 @@ from camac_dra.deployment.runtime.reporter import Reporter, omitted_tags
 from camac_dra.deployment.runtime.third_party.deployment import DEFAULT_ACTION, ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.deployment.runtime.third_party.report import ThirdPartyDeployed
-from camac_dra.deployment.runtime.user_agents.deployment import (
-    UserAgentDeployment,
-    agent_path,
-    load_agent_class,
-)
-from camac_dra.deployment.runtime.user_agents.host import NoPolicy
+from camac_dra.deployment.runtime.user_agents.host import AgentSpec
+from camac_dra.deployment.runtime.user_agents.loading import agent_path, load_agent_class
 from camac_dra.environment.dynamics_api import dynamics_class, fit_to_data
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
 from camac_dra.environment.heuristic import Heuristic
@@ -63,14 +59,12 @@ from camac_dra.utils.schema.algorithms import BIDDING_SPECS
 from camac_dra.utils.schema.observations import observer_spec
 
 _ALLOCATION_OPTIONS = {  # why each does not apply to a third-party environment
-    "--policy": "only trained agents are deployed. The first of environment.baselines is their fallback",
     "--learn": "only agents that bid for resources can learn while they are deployed",
     "--shadow": "the environment cannot step without the agents' actions",
     "--protocol": "the agents have no requests to agree on",
     "--quorum": "each agent that answers in time keeps its own action",
     "--price": "the environment supplies all observations",
     "--evict": "there are no pods to evict",
-    "--agent": "an Agent acts in the built-in allocation problem or one of its scenarios",
 }
 
 
@@ -136,6 +130,10 @@ class Session(ExitStack):
         self._say = say
         self.failures: list[CamacError] = []
         self.folder: Path | None = None
+        self._agent = None
+        if request.agent is not None:
+            agent = load_agent_class(request.agent, has_model=request.checkpoint is not None)
+            self._agent = AgentSpec(agent, _get_seed(config, request))
 
     def join_cluster(self) -> None:
         """Connect to the request's cluster, if any, and lock the plant before another deployment opens it."""
@@ -170,9 +168,8 @@ class Session(ExitStack):
         writer = None if self.folder is None else self.enter_context(closing(EventWriter(self.folder)))
         self._steps = steps
         self._report = Reporter(self._say, steps, learning, writer, omitted)
-        loop = make_loop(
-            self._request.options, report=self._report, say=self._say, folder=self.folder, learning=learning
-        )
+        outputs = {"report": self._report, "say": self._say, "folder": self.folder}
+        loop = make_loop(self._request.options, **outputs, learning=learning, agent=self._agent)
         self._loop = self.enter_context(loop)
         return loop
 
@@ -191,9 +188,8 @@ class Session(ExitStack):
         """Return the result, with further ``fields``. Call it after the shutdown, whose errors count too."""
         failure = next(iter(self.failures), self._loop.failure)
         signal, simulated = self._stop.signal_number, self._request.plant is None
-        return kind(
-            self._summary, signal, self._loop.problems, failure, self._report.figures, simulated, **fields
-        )
+        summary = replace(self._summary, agent_messages=self._loop.agent_messages)
+        return kind(summary, signal, self._loop.problems, failure, self._report.figures, simulated, **fields)
 
 
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
@@ -211,7 +207,6 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     if config.environment.factory is not None:
         return _deploy_third_party(config, request, say)
     _check_simulated_shop(config, request)
-    start = _deployment_class(request)
     policy = _load_policy(config, request, say)
     task = task_for(config)
     if (scope := task.describe_deployment()) is not None:
@@ -245,7 +240,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         steps = None if ends_with_shop else request.steps or problem.max_episode_length
         omitted = omitted_tags(task.curves(), shadow=options.shadow)
         deployment = session.start(
-            partial(start, plant, policy, config.coordination), steps, learning, omitted
+            partial(Deployment, plant, policy, config.coordination), steps, learning, omitted
         )
         if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
@@ -260,8 +255,6 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
 def _deploy_third_party(config: Config, request: Request, say: Callable[[str], None]) -> Deployed:
     options = request.options
     given = {
-        "--agent": request.agent is not None,
-        "--policy": request.rule is not None or request.checkpoint is None,
         "--learn": request.learn,
         "--shadow": options.shadow,
         "--quorum": options.quorum != Options().quorum,
@@ -271,13 +264,16 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     refuse_allocation_options(name for name, is_given in given.items() if is_given)
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
+    rule = _baseline_name(request)
     with Session(config, request, say) as session:
         session.join_cluster()
-        plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage)
+        plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage, rule)
         session.callback(plant.close)
-        policy = load_agents(config, request, problem, say, plant.env)
+        is_trained = rule is None and request.checkpoint is not None
+        policy = load_agents(config, request, problem, say, plant.env) if is_trained else None
         session.prepare(plant)
-        say(f"The fallback for dead, late or failing agents: {plant.baseline_name or DEFAULT_ACTION}")
+        if rule is None:
+            say(f"The fallback for dead, late or failing agents: {plant.baseline_name or DEFAULT_ACTION}")
         deployment = session.start(partial(ThirdPartyDeployment, plant, policy, config.coordination), steps)
         goal = None if request.steps else f"at most {steps} decision{'s' * (steps > 1)}"
         session.run(lambda: request.steps is None and deployment.episodes, goal)
@@ -299,12 +295,10 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             )
 
 
-def _deployment_class(request: Request) -> Callable[..., Deployment]:
-    if request.agent is None:
-        return Deployment
-    return partial(
-        UserAgentDeployment, load_agent_class(request.agent, has_model=request.checkpoint is not None)
-    )
+def _baseline_name(request: Request) -> str | None:
+    """Return the name of the baseline that decides, or None if agents do."""
+    has_agents = request.checkpoint is not None or request.agent is not None
+    return request.rule if has_agents else str(request.rule)
 
 
 def _learning_result(store: LearningStore) -> LearningResult:
@@ -345,15 +339,17 @@ def _is_trial(config: Config, request: Request) -> bool:
     return request.learn and simulated and priced and request.steps in (None, length)
 
 
-def _load_policy(config: Config, request: Request, say: Callable[[str], None]) -> BatchPolicy | Heuristic:
-    """Return the policy to deploy, which is either a baseline rule or a trained policy from a checkpoint.
+def _load_policy(
+    config: Config, request: Request, say: Callable[[str], None]
+) -> BatchPolicy | Heuristic | None:
+    """Return the policy to deploy, a baseline or a checkpoint's; None for hand-written agents.
 
     Raise `CapabilityError` if ``--learn`` was given but the trained policy cannot learn online.
     """
-    if request.agent is not None and request.checkpoint is None:
-        return NoPolicy()
-    if request.rule is not None or request.checkpoint is None:
-        return make_heuristic(str(request.rule), config)
+    if (rule := _baseline_name(request)) is not None:
+        return make_heuristic(rule, config)
+    if request.checkpoint is None:
+        return None
     policy = load_agents(config, request, _deployed_problem(config), say)
     if request.learn and not learns_online(policy):
         assert policy.config is not None
@@ -399,7 +395,7 @@ def load_agents(
 def _open_store(
     config: Config,
     request: Request,
-    policy: BatchPolicy | Heuristic,
+    policy: BatchPolicy | Heuristic | None,
     plant: Plant,
     say: Callable[[str], None],
 ) -> LearningStore:

@@ -19,7 +19,7 @@ from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPla
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, merge_answers
-from camac_dra.deployment.runtime.host import BatchPolicy, Host
+from camac_dra.deployment.runtime.host import BatchPolicy
 from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionMetrics, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread
@@ -79,16 +79,16 @@ class Deployment(DecisionLoop[Summary]):
     def __init__(
         self,
         plant: Plant,
-        policy: BatchPolicy | Heuristic,
+        policy: BatchPolicy | Heuristic | None,
         coordination: CoordinationConfig,
         options: Options | None = None,
-        **outputs: Any,
+        **keywords: Any,
     ) -> None:
         """Start the message bus and the agent processes.
 
         If the policy is a heuristic, it runs in this process, and no bus or agent process is started.
 
-        The ``outputs`` are the keywords ``report``, ``say``, ``folder`` and ``learning`` of `DecisionLoop`.
+        The ``keywords`` are those of `DecisionLoop`. Only a user's ``agent`` can do without a policy.
 
         Raises:
             FleetError: the agent processes fail to start.
@@ -121,9 +121,9 @@ class Deployment(DecisionLoop[Summary]):
         if self._fallback_rule is not None and options.quorum != Options().quorum:
             _log.warning("--quorum: has no effect in a shop, where a rule decides auctions that lack a bid")
         _warn_of_many_neighbours(env)
-        host = self._host_class()
-        super().__init__(names, hosted, host, env.config, coordination, options, **outputs)
-        if self._reads_own_rows(hosted):
+        host = partial(AgentHost, observation_space=env.single_observation_space)
+        super().__init__(names, hosted, host, env.config, coordination, options, **keywords)
+        if self._supervisor is None and _reads_own_rows(hosted):  # a user's agent may read all rows
             self._cleanup.enter_context(env.own_rows_only())
         self._plant_thread = PlantThread()
         self._plant_thread.stop = self._is_stopped
@@ -135,15 +135,6 @@ class Deployment(DecisionLoop[Summary]):
             self._cleanup.callback(self._metrics.close)
         self.last_decided: Decision | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
-
-    def _host_class(self) -> Callable[..., Host]:
-        return AgentHost
-
-    def _reads_own_rows(self, policy: BatchPolicy | None) -> bool:
-        """Return whether the agents need no neighbours' rows, since they hear their neighbours by message."""
-        if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
-            return False
-        return getattr(policy.decider(), "reads_own_row", False)
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
         """Run as `DecisionLoop.run` does, and then collect the agents' online updates.
@@ -259,7 +250,7 @@ class Deployment(DecisionLoop[Summary]):
     def summary(self) -> Summary:
         """Return a summary of all decisions so far."""
         shortfalls = [] if self._shortfalls is None else self._shortfalls.worst()
-        return self.telemetry.summary(*self._runtime_totals(), shortfalls)
+        return self.telemetry.summary(self._runtime_summary(self.telemetry), shortfalls)
 
     def _call[Result](self, function: Callable[[], Result], kind: type[Result]) -> Result:
         """Call the plant with retries, and check that the result is an instance of ``kind``."""
@@ -336,6 +327,13 @@ class Deployment(DecisionLoop[Summary]):
         """Return whether any group's total ``grants`` (N, R) exceed that group's ``capacity`` (K, R)."""
         load = self.plant.env.constraints.groups.load(grants[None])[0]  # (K, R)
         return bool((load > capacity * (1.0 + _CAPACITY_TOLERANCE)).any())
+
+
+def _reads_own_rows(policy: BatchPolicy | None) -> bool:
+    """Return whether the agents need no neighbours' rows, since they hear their neighbours by message."""
+    if not isinstance(policy, JointPolicy) or policy.audience != "neighbours":
+        return False
+    return getattr(policy.decider(), "reads_own_row", False)
 
 
 def _warn_of_many_neighbours(env: VectorEnvironment) -> None:

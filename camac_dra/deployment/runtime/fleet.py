@@ -10,7 +10,8 @@ from typing import Any
 
 import numpy as np
 import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+from ray import cloudpickle
+from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskError
 
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.message_bus import MessageBus
@@ -219,14 +220,18 @@ class Fleet:
             process.updating = False
         self._collect(indices, seconds + _PROBE_AFTER_SECONDS)
 
-    def call_idle(self, method: str, seconds: float) -> None:
-        """Call a method of the idle processes' hosts; ``on_answer`` gets the answers within ``seconds``."""
-        indices = self.idle
-        for index in indices:
+    def call(self, method: str, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
+        """Call a method of some processes' hosts, and return the answers that arrive within ``seconds``.
+
+        A busy process first gets as long to finish its decision.
+        """
+        self._collect(indices, seconds)
+        asked = set(indices).intersection(self.idle)
+        for index in asked:
             process = self._processes[index]
             process.call = process.actor.call_pickled.remote(method)
             process.called_at = time.monotonic()
-        self._collect(indices, seconds)
+        return self._collect(asked, seconds)
 
     def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
         """Wait until every dead or unresponsive process has been replaced by one that is ready.
@@ -275,7 +280,7 @@ class Fleet:
         if self._learning is not None:
             learned = self._learning.get_agent_state(np.array(spec.agents))
             spec = replace(spec, learning=self._learning.settings, learned=learned)
-        process.actor = placed.remote(spec, self._bus)
+        process.actor = placed.remote(cloudpickle.dumps(spec), self._bus)
         process.updating = False
         process.call = process.actor.__ray_ready__.remote()
         process.called_at = time.monotonic()
@@ -325,8 +330,8 @@ class Fleet:
                     self._replace(index)
                 elif failure := constructor_failure(_ROLE, result):
                     self._start_failure = failure
-                else:  # the replacement died during startup
-                    count_problem(self.problems, _last_line(result))
+                else:
+                    count_problem(self.problems, _describe_lost_start(result))
             elif process.lost_at is not None:
                 self.recoveries.append(time.monotonic() - process.lost_at)
                 process.lost_at = None
@@ -359,4 +364,13 @@ def _format_startup_error(error: Exception, up: int, processes: int, timeout: fl
             f"without progress). Available Ray resources: {available}. Use --agents_per_actor to host more "
             "agents in each process"
         )
-    return str(constructor_failure(_ROLE, error) or f"{_ROLE} failed to start: {_last_line(error)}")
+    return str(constructor_failure(_ROLE, error) or _describe_lost_start(error))
+
+
+def _describe_lost_start(error: Exception) -> str:
+    if isinstance(error, RayActorError) and not error.actor_init_failed:  # which Ray says has "never run"
+        return (
+            f"{_ROLE} died while it was starting. Either a constructor or an import crashed it or made it "
+            "exit, or it was killed, ran out of memory or lost its node"
+        )
+    return f"{_ROLE} failed to start: {_last_line(error)}"

@@ -7,6 +7,7 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
@@ -21,6 +22,9 @@ from camac_dra.deployment.runtime.host import BatchPolicy, Host, HostSpec
 from camac_dra.deployment.runtime.ledger import FILE, log_rows
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import count_problem
+from camac_dra.deployment.runtime.runtime_telemetry import MessageCounts, RuntimeSummary, RuntimeTelemetry
+from camac_dra.deployment.runtime.user_agents.host import AgentSpec, UserAgentHost
+from camac_dra.deployment.runtime.user_agents.supervisor import Supervisor
 from camac_dra.utils.errors import AgentError, CamacError, ConfigurationError, OutputError, PlantError
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig
 
@@ -93,9 +97,11 @@ class DecisionLoop[SummaryType](ABC):
         say: Callable[[str], None] = lambda text: None,
         folder: Path | None = None,
         learning: LearningStore | None = None,
+        agent: AgentSpec | None = None,
     ) -> None:
-        """Start the bus, and processes that each run a ``host``. Without a ``policy``, Ray is not needed.
+        """Start the bus, and processes that each run a ``host``.
 
+        A user's ``agent`` decides in the place of the ``policy``. Without either, Ray is not needed.
         ``say`` gets status messages, such as about lost processes. The log of decisions is written to
         ``folder``. With a ``learning`` store, the agents keep learning and report their progress to it.
 
@@ -115,16 +121,18 @@ class DecisionLoop[SummaryType](ABC):
         self._members: list[np.ndarray] = []  # the agents of each process
         self._failures: dict[str, str] = {}  # the summary of the first error of each kind
         self._sources: set[str] = set()  # of all requests, actions or bids so far
+        self._supervisor: Supervisor | None = None
         specs = []
-        if policy is not None:
+        if policy is not None or agent is not None:
             count = len(agents)
             processes = _count_processes(count, options.agents_per_actor)
             say(f"Starting {count} agent{'s' * (count > 1)} in {processes} process{'es' * (processes > 1)}")
             self._members = np.array_split(np.arange(count), processes)
             # Each process uses the mailbox of its first agent.
-            mailboxes = {agents[agent]: agents[members[0]] for members in self._members for agent in members}
+            mailboxes = {agents[each]: agents[members[0]] for members in self._members for each in members}
             shared = (environment, coordination, policy, mailboxes, options.chaos)
-            specs = [HostSpec(tuple(members.tolist()), *shared, host=host) for members in self._members]
+            make_host = host if agent is None else partial(UserAgentHost, host, agent)
+            specs = [HostSpec(tuple(members.tolist()), *shared, host=make_host) for members in self._members]
         # The queues carry batches of a user's messages, which may hold only one message each.
         self._start(specs, coordination.max_queue_size * len(agents) + _SPARE_BATCHES, say)
         loss = environment.message_loss
@@ -134,6 +142,10 @@ class DecisionLoop[SummaryType](ABC):
                 loss,
             )
         self.fleet.on_answer = self._on_answer
+        if agent is not None:
+            names = [[agents[each] for each in members] for members in self._members]
+            self._supervisor = Supervisor(self.fleet, self.bus, names, options.chaos)
+            self._cleanup.callback(self._supervisor.close_agents, self._timeout)
         self._started = time.monotonic()
         self._chaos = Chaos(options.chaos, agents, len(self.fleet), self.bus.num_shards)
 
@@ -183,6 +195,11 @@ class DecisionLoop[SummaryType](ABC):
     def problems(self) -> dict[str, int]:
         """The number of times that each error or incident has occurred."""
         return dict(self.fleet.problems)
+
+    @property
+    def agent_messages(self) -> MessageCounts | None:
+        """The counts of the messages of a user's agents, which are final after `close`."""
+        return None if self._supervisor is None else self._supervisor.ledger.counts()
 
     @property
     def failure(self) -> CamacError | None:
@@ -235,22 +252,26 @@ class DecisionLoop[SummaryType](ABC):
             process: DecisionInputs(state.of(members[process]), seconds, gone, self._cut, self._episode_start)
             for process in (self.fleet.idle if processes is None else processes)
         }
-        return self._request(inputs, timeout)
-
-    def _request(self, inputs: Mapping[int, DecisionInputs], timeout: float) -> dict[int, AgentAnswer]:
+        if self._supervisor is not None:
+            inputs = self._supervisor.brief(inputs, self._cut, self._episode_start)
         return self.fleet.request_decisions(inputs, timeout)
 
     def _on_answer(self, process: int, answer: AgentAnswer) -> None:
         """Count the errors in an answer, even in a late one, and show one traceback for each kind."""
+        if self._supervisor is not None:
+            self._supervisor.note(process, answer)
         for kind, failure in answer.failures.items():
             if kind not in self._failures:
                 self._failures[kind] = failure.summary
                 _log.error("An agent failed: %s", f"{failure.summary}\n{failure.traceback}".strip())
             self.fleet.problems[self._failures[kind]] += failure.count
 
-    def _runtime_totals(self) -> tuple[float, int, list[float], dict[str, Any]]:
-        """Return the seconds so far, the processes' deaths and recovery times, and the bus's statistics."""
-        return time.monotonic() - self._started, self.fleet.deaths, self.fleet.recoveries, self.bus.stats()
+    def _runtime_summary(self, telemetry: RuntimeTelemetry) -> RuntimeSummary:
+        """Return the part of `summary` that all problems share."""
+        fleet, seconds = self.fleet, time.monotonic() - self._started
+        return telemetry.runtime_summary(
+            seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), self.agent_messages
+        )
 
     def _report_metrics(self, step: int, metrics: Mapping[str, float]) -> None:
         """Report a decision's metrics, together with those of the processes, the bus and online learning."""

@@ -15,6 +15,17 @@ _COSTS = ("learned_messages", "learned_bytes", "missed_messages")
 
 
 @dataclass(frozen=True)
+class MessageCounts:
+    """The messages of a user's agents. Each one that was sent is delivered, dead or waiting."""
+
+    sent: int
+    delivered: int
+    dead: int
+    waiting: int  # for the next decision, or for a process that is dead or busy
+    late: int  # those that were due in a decision, but were not there
+
+
+@dataclass(frozen=True)
 class RuntimeSummary:
     """The aggregate metrics that every deployment has. Times are in seconds."""
 
@@ -34,6 +45,7 @@ class RuntimeSummary:
     recovery_p99: float
     bus: dict[str, Any]  # statistics of the message bus
     episodes: list[dict[str, float]]  # metrics of finished episodes, if the plant has episodes
+    agent_messages: MessageCounts | None  # None without a user's agents
 
 
 class RuntimeTelemetry:
@@ -80,7 +92,12 @@ class RuntimeTelemetry:
         return metrics
 
     def runtime_summary(
-        self, seconds: float, deaths: int, recoveries: list[float], bus: dict[str, Any]
+        self,
+        seconds: float,
+        deaths: int,
+        recoveries: list[float],
+        bus: dict[str, Any],
+        agent_messages: MessageCounts | None = None,
     ) -> RuntimeSummary:
         """Return a summary of all decisions so far."""
         return RuntimeSummary(
@@ -98,6 +115,7 @@ class RuntimeTelemetry:
             recovery_p99=_percentile(recoveries, 99),
             bus=bus,
             episodes=list(self._episodes),
+            agent_messages=agent_messages,
         )
 
 
@@ -116,6 +134,11 @@ def runtime_lines(summary: RuntimeSummary, results: Mapping[str, str]) -> dict[s
     }
     if summary.learned_messages:
         lines["Exchanged"] = format_traffic(summary)
+    if (counts := summary.agent_messages) is not None:
+        lines["Messages"] = (
+            f"{counts.sent:,} sent, {counts.delivered:,} delivered, {counts.dead:,} dead, "
+            f"{counts.waiting:,} waiting at the end; {counts.late:,} late"
+        )
     return lines
 
 

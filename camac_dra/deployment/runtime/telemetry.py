@@ -3,7 +3,6 @@
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any
 
 import numpy as np
 
@@ -14,17 +13,6 @@ from camac_dra.deployment.runtime.runtime_telemetry import RuntimeSummary, Runti
 from camac_dra.environment.rewards.metrics import jain_index
 
 _RESIDUE = 1e-9  # of an agent's mean grant; rounding leaves smaller amounts in an emptied queue
-
-
-@dataclass(frozen=True)
-class MessageCounts:
-    """The messages of a user's agents. Each one that was sent is delivered, dead or waiting."""
-
-    sent: int
-    delivered: int
-    dead: int
-    waiting: int  # for the next decision, or for a process that is dead or busy
-    late: int  # those that were due in a decision, but were not there
 
 
 @dataclass(frozen=True)
@@ -48,7 +36,6 @@ class Summary(RuntimeSummary):
     got_least: Sequence[Shortfall]
     on_time: float | None = None  # share of served or overdue work that was on time; None: no deadlines
     requested_by: dict[str, dict[str, float]] | None = None  # like ``granted_to``; None with plain queues
-    agent_messages: MessageCounts | None = None  # None without a user's agents
 
 
 class Telemetry(RuntimeTelemetry):
@@ -133,21 +120,14 @@ class Telemetry(RuntimeTelemetry):
         ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)
         return float(jain_index(ratios[None], wanted[None] > 0.0)[0])
 
-    def summary(
-        self,
-        seconds: float,
-        deaths: int,
-        recoveries: list[float],
-        bus: dict[str, Any],
-        got_least: Sequence[Shortfall] = (),
-    ) -> Summary:
+    def summary(self, runtime: RuntimeSummary, got_least: Sequence[Shortfall] = ()) -> Summary:
         """Return a summary of all decisions so far."""
         sums = self._sums
         num_decisions = max(self.decisions, 1)
         if self._shadow and (self._late_work is not None or not self._has_queues):
             got_least = [replace(shortfall, why=SHADOW_ONLY) for shortfall in got_least]
         return Summary(
-            **vars(self.runtime_summary(seconds, deaths, recoveries, bus)),
+            **vars(runtime),
             shadow=self._shadow,
             reward=sums["allocation/reward"],
             jain=self.jain(),
@@ -192,11 +172,6 @@ def summary_lines(summary: Summary) -> dict[str, str]:
         f"{summary.message_bytes / 1024:.1f} KiB per decision",
     }
     lines = runtime_lines(summary, allocation)
-    if (counts := summary.agent_messages) is not None:
-        lines["Messages"] = (
-            f"{counts.sent:,} sent, {counts.delivered:,} delivered, {counts.dead:,} dead, "
-            f"{counts.waiting:,} waiting at the end; {counts.late:,} late"
-        )
     if summary.shadow:
         rows = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
         amounts = ", ".join(f"{name} {amount:.4g} (actual {applied:.4g})" for name, amount, applied in rows)

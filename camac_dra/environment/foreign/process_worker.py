@@ -57,7 +57,7 @@ class _Worker:
         if method == "close" and not hasattr(self, "instance"):  # its constructor has raised
             return None, {}
         if method == OBSERVE:
-            return _plain_data(self.instance.observations), {}
+            return plain_data(self.instance.observations), {}
         if method == BASELINE:
             name, baseline = arguments
             if baseline is not None:
@@ -75,7 +75,7 @@ class _Worker:
 
     def _attributes(self, *more: str) -> dict[str, Any]:
         values = {name: getattr(self.instance, name) for name in (*_CHANGING, *more)}
-        return values | {"infos": _plain_data(self.instance.infos)}
+        return values | {"infos": plain_data(self.instance.infos)}
 
 
 def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
@@ -110,15 +110,15 @@ def _as_own_error(error: BaseException) -> CamacError:
     )
 
 
-def _plain_data(value: Any) -> Any:
+def plain_data(value: Any) -> Any:
     """Return nested data with a description in place of each other object, such as a simulator's handle."""
     if value is None or isinstance(value, int | float | str | np.generic):
         return value
     if isinstance(value, np.ndarray) and value.dtype != object:
         return value
     if isinstance(value, Mapping):
-        return {key: _plain_data(entry) for key, entry in value.items()}
+        return {key: plain_data(entry) for key, entry in value.items()}
     if isinstance(value, list | tuple):
-        return (tuple if isinstance(value, tuple) else list)(map(_plain_data, value))
+        return (tuple if isinstance(value, tuple) else list)(map(plain_data, value))
     numbers = to_real_array(value)
     return describe_value(value) if numbers is None else numbers

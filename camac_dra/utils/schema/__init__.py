@@ -5,6 +5,7 @@ submodules.
 """
 
 from collections.abc import Iterator, Mapping
+from contextvars import ContextVar
 from typing import Any, Literal
 
 from pydantic import Field
@@ -29,7 +30,7 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
-from camac_dra.utils.schema.foreign import ALL_FOREIGN, NEIGHBOUR_SETTINGS
+from camac_dra.utils.schema.foreign import ALL_FOREIGN, GRAPH_SETTINGS, NEIGHBOUR_SETTINGS
 from camac_dra.utils.schema.model import (
     ENTITY_MODELS,
     KNOWN_MODELS,
@@ -51,7 +52,7 @@ class About(Section):
 class CoordinationConfig(Section):
     """How agents agree on their requests, and how conflicts are resolved.
 
-    With ``environment.factory``, only ``message_timeout`` applies.
+    With ``environment.factory``, only ``message_timeout``, ``sync_interval`` and ``max_queue_size`` apply.
     """
 
     protocol: Literal["none", "centralized", "distributed_consensus", "gossip"] = setting(
@@ -80,6 +81,9 @@ class CoordinationConfig(Section):
     )
 
 
+HAS_AGENTS = ContextVar(
+    "has_agents", default=False
+)  # a user's agents read the topology, whatever the network
 DEFERRAL_PRICE = 1.3  # the default with a protocol
 POPULATION = 32  # the default for evolution
 RLLIB_TYPES = {"DQN": "dqn", "SAC": "sac"}  # model.type with these algorithms of RLlib
@@ -158,11 +162,10 @@ class Config(Section):
         return self.model_copy(update={"environment": self.environment.held_out()})
 
     def for_training(self) -> Config:
-        """Return the configuration without the deadline of a third-party environment's deployment."""
-        timeout = "coordination.message_timeout"
-        return (
-            self if self.environment.factory is None else self.with_value(timeout, self.default_at(timeout))
-        )
+        """Return the configuration without the settings of a third-party environment's deployment."""
+        if self.environment.factory is None:
+            return self
+        return self.model_copy(update={"coordination": CoordinationConfig()})  # type: ignore[call-arg]
 
     def for_validation(self) -> Config:
         """Return a copy of this configuration with the environment on which checkpoints are scored."""
@@ -246,7 +249,8 @@ class Config(Section):
             return {}
         remedy = "environment.observation_type graph" if custom else "attention, gnn or communication"
         hint = f"and model.type {self.model.type!r}. Neighbours need {remedy}"
-        resets = [self._reset(f"environment.{name}", "environment.factory") for name in NEIGHBOUR_SETTINGS]
+        unread = [name for name in NEIGHBOUR_SETTINGS if not (name in GRAPH_SETTINGS and HAS_AGENTS.get())]
+        resets = [self._reset(f"environment.{name}", "environment.factory") for name in unread]
         return {path: f"{reason} {hint}" for reset in resets for path, reason in reset.items()}
 
     def _unused(self, condition: If) -> dict[str, str]:
@@ -512,7 +516,7 @@ _DEPENDENT[If.ALLOCATION] += [  # these sections describe the allocation problem
         for name in EnvironmentConfig.model_fields
         if name not in (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS)
     ),
-    *(f"coordination.{name}" for name in CoordinationConfig.model_fields if name != "message_timeout"),
+    *(f"coordination.{name}" for name in ("protocol", "objective", "conflict_resolver")),
 ]
 
 __all__ = [

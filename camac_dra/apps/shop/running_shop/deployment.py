@@ -160,7 +160,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
     def summary(self) -> ShopSummary:
         """Return a summary of all decisions so far."""
         return ShopSummary(
-            **vars(self._telemetry.runtime_summary(*self._runtime_totals())),
+            **vars(self._runtime_summary(self._telemetry)),
             shadow=self.options.shadow,
             starts=self._totals["starts"],
             auctions=self._totals["auctions"],

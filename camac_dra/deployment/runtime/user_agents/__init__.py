@@ -1,4 +1,4 @@
-"""Runs a user's subclass of `Agent` in the agent processes of the allocation problem.
+"""Runs a user's subclass of `Agent` in the agent processes of any problem that has a `DelegatingHost`.
 
 In each decision, a process sends the messages of its agents as one *batch* per receiving process, through the
 bus's reliable queues. Its answer has a `Receipt` of the batches that it sent and read. From the receipts, the

@@ -1,6 +1,7 @@
 """One process's sending and receiving of batches of messages, through the bus's reliable queues."""
 
 import pickle
+import threading
 import time
 from collections import Counter, defaultdict
 from collections.abc import Mapping
@@ -38,7 +39,7 @@ def send_batch(bus: MessageBus, key: BatchId, receiver: int, data: bytes) -> boo
 class BatchExchange:
     """Collects the messages of one process's agents, and fetches those that are due to them.
 
-    Not thread-safe.
+    Only `add` may be called from other threads.
 
     Attributes:
         receipt: the current decision's receipt.
@@ -54,6 +55,7 @@ class BatchExchange:
         bus.register(self._mailbox)
         self._briefing = Briefing(0)
         self.receipt = Receipt()
+        self._lock = threading.Lock()  # for the next three
         self._outgoing: defaultdict[int, list[tuple[str, str, bytes]]] = defaultdict(list)  # by process
         self._bytes: Counter[int] = Counter()  # of these
         self._queued: Counter[str] = Counter()  # their recipients
@@ -64,12 +66,13 @@ class BatchExchange:
         sender, recipient, payload = message
         process = self._process_of[recipient]
         size = len(payload) + len(sender.encode()) + len(recipient.encode()) + _FRAMING_BYTES
-        queued = self._briefing.waiting.get(recipient, 0) + self._queued[recipient]
-        if queued >= self._max_queued or self._bytes[process] + size > _MAX_BATCH_BYTES:
-            return False
-        self._outgoing[process].append((sender, recipient, payload))  # a plain tuple pickles faster
-        self._bytes[process] += size
-        self._queued[recipient] += 1
+        with self._lock:
+            queued = self._briefing.waiting.get(recipient, 0) + self._queued[recipient]
+            if queued >= self._max_queued or self._bytes[process] + size > _MAX_BATCH_BYTES:
+                return False
+            self._outgoing[process].append((sender, recipient, payload))  # a plain tuple pickles faster
+            self._bytes[process] += size
+            self._queued[recipient] += 1
         return True
 
     def receive(self, briefing: Briefing, deadline: float) -> list[Message]:
@@ -95,7 +98,7 @@ class BatchExchange:
     def send(self) -> None:
         """Send the queued messages, as one batch per receiving process."""
         key = BatchId(self._briefing.decision, self._process)
-        for process, messages in self._outgoing.items():
+        for process, messages in self._take().items():
             data = pickle.dumps(messages)
             if process == self._process:
                 self._arrived[key] = data
@@ -103,9 +106,14 @@ class BatchExchange:
                 self.receipt.refused += len(messages)
                 continue
             self.receipt.sent[process] = Batch(data, Counter(recipient for _, recipient, _ in messages))
-        self._outgoing.clear()
-        self._bytes.clear()
-        self._queued.clear()
+
+    def _take(self) -> dict[int, list[tuple[str, str, bytes]]]:
+        """Remove and return the queued messages by process."""
+        with self._lock:
+            outgoing, self._outgoing = self._outgoing, defaultdict(list)
+            self._bytes.clear()
+            self._queued.clear()
+        return outgoing
 
     def _read(self, seconds: float) -> None:
         envelopes = self._bus.receive_envelopes(self._mailbox, timeout=seconds)
@@ -121,6 +129,7 @@ class BatchExchange:
             if key.decision >= briefing.decision or key in briefing.due or key in briefing.deferred
         }
 
-    def close(self) -> None:
-        """Accept no further messages, since no decision follows."""
+    def close(self) -> int:
+        """Accept no further messages, since no decision follows; return the number of those never sent."""
         self._max_queued = 0
+        return sum(map(len, self._take().values()))

@@ -1,190 +1,170 @@
-"""The agent process that runs a user's subclass of `Agent`, one instance per hosted agent.
+"""The wrapper of a `Host` that runs a user's subclass of `Agent`, one instance per hosted agent.
 
-Axes: n agents of one process, R resources, P price levels.
+Axes: n agents of one process.
 """
 
-import math
-from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Any
+import signal
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from copy import deepcopy
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, NoReturn
 
 import numpy as np
-from gymnasium import spaces
 
 from camac_dra.coordination.agent import Agent
-from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.deployed_environment import DeployedEnvironment
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.coordination.plant_state import PlantState
-from camac_dra.deployment.runtime.allocation_host import AgentHost
-from camac_dra.deployment.runtime.decision import DecisionInputs, fallback_requests
-from camac_dra.deployment.runtime.failures import add_failure, user_traceback
-from camac_dra.deployment.runtime.host import HostSpec
+from camac_dra.deployment.runtime.failures import Failure, add_failure, user_traceback
+from camac_dra.deployment.runtime.host import DelegatingHost, HostSpec, Turn
 from camac_dra.deployment.runtime.user_agents.agent_bus import AgentBus
 from camac_dra.deployment.runtime.user_agents.batches import BatchExchange
-from camac_dra.deployment.runtime.user_agents.output import OutputRecorder
+from camac_dra.deployment.runtime.user_agents.loading import agent_type
+from camac_dra.deployment.runtime.user_agents.output import OutputRecorder, log_levels
 from camac_dra.deployment.runtime.user_agents.receipts import BriefedInputs, UserAnswer
 from camac_dra.deployment.runtime.user_agents.states import StateExchange
 from camac_dra.deployment.runtime.user_agents.trained_actions import TrainedActions, TrainedModel
-from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.foreign.seeding import seeded_process, shared_generators
 from camac_dra.utils.customisation import accepts
 from camac_dra.utils.errors import ActionError, AgentError, WorkerStartError
 from camac_dra.utils.imports import exit_as_error
 
 _WAITING_TIME_SHARE = 0.75  # of a decision's time budget, for messages and states to arrive
-
-
-class NoPolicy:
-    """The policy of hand-written agents, which have no trained model."""
-
-    def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
-        """Return empty actions (1, n, 0)."""
-        return np.empty((*observations.shape[:2], 0))
+_MIN_CLOSE_SECONDS = 5.0
 
 
 @dataclass(frozen=True)
 class AgentSpec:
-    """The class and observation space of a user's agents, which complete a process's `HostSpec`."""
+    """The class of a user's agents, with the seed of their generators and the main process's log levels."""
 
     make_agent: Callable[..., Agent]
-    observation_space: spaces.Box
+    seed: int = 0
+    log_levels: Mapping[str, int] = field(default_factory=log_levels)
 
 
-class UserAgentHost(AgentHost):
-    """Delivers the messages of a user's agents, and lets each one's `Agent.act` decide."""
+class UserAgentHost:
+    """Wraps a `DelegatingHost`: delivers the messages of a user's agents, and lets `Agent.act` decide."""
 
-    def __init__(self, spec: HostSpec, bus: MessageBus, agent_spec: AgentSpec) -> None:
-        """Build the agents. An error in their constructor keeps the process from starting."""
-        super().__init__(spec, bus)
-        self._output = OutputRecorder()
+    def __init__(
+        self, make_host: Callable[..., Any], user: AgentSpec, spec: HostSpec, bus: MessageBus
+    ) -> None:
+        """Build the host and the agents. An error in their constructor keeps the process from starting."""
+        host: DelegatingHost = make_host(spec, bus)
+        self.host = host
+        host.delegate = self._take_turns
+        self._spec = spec
+        self._output = OutputRecorder(user.log_levels)
         processes = {mailbox: index for index, mailbox in enumerate(dict.fromkeys(spec.mailboxes.values()))}
         process_of = {name: processes[mailbox] for name, mailbox in spec.mailboxes.items()}
-        process = processes[self._mailbox]
+        ids = list(process_of)
+        process = process_of[ids[spec.agents[0]]]
         self._batches = BatchExchange(bus, process, process_of, spec.coordination.max_queue_size)
         self._states = StateExchange(bus, process, process_of)
-        self._trained = TrainedActions(spec.policy, self.agent_indices)
-        all_ids = spec.environment.agent_ids
+        self._trained = spec.policy and TrainedActions(host, spec.policy, spec.agents)
         self._buses = {
-            name: AgentBus(bus, name, process_of, self._batches, self._states)
-            for name in (all_ids[agent] for agent in spec.agents)
+            ids[index]: AgentBus(bus, ids[index], process_of, self._batches, self._states)
+            for index in spec.agents
         }
-        self._env = DeployedEnvironment(
-            spec.environment,
-            spec.coordination,
-            self._topology,
-            agent_spec.observation_space,
-            self._reader.space,
-            self._buses.__getitem__,
-        )
-        with self._output.capturing():
-            self._agents = [
-                self._build(agent_spec.make_agent, position, name)
-                for position, name in enumerate(self._buses)
-            ]
-        self._has_failed = np.zeros(len(self._agents), bool)  # (n,) in this decision
+        self._failures: dict[str, Failure] = {}  # in this call
+        self._has_failed = np.zeros(len(spec.agents), bool)  # (n,) in this decision
+        self._agents: list[Agent] = []
+        self._num_closed = 0
+        env = DeployedEnvironment(spec.environment, spec.coordination, ids, host.topology)
+        shared = shared_generators(agent_type(user.make_agent))
+        for index, (name, own_bus) in zip(spec.agents, self._buses.items(), strict=True):
+            observation_space, action_space = host.own_spaces(index)
+            with self._output.capturing(), seeded_process(user.seed, index, shared):
+                action_space = deepcopy(action_space)
+                action_space.seed()
+                own = env.of_agent(own_bus, observation_space, action_space, partial(host.neighbours, index))
+                self._agents.append(self._build(user.make_agent, name, own))
 
-    def _build(self, make_agent: Callable[..., Agent], position: int, name: str) -> Agent:
-        model = None if isinstance(self._policy, NoPolicy) else TrainedModel(self._trained, position, name)
-        keywords = {} if accepts(make_agent, name, self._env, model) else {"bus": self._buses[name]}
+    def _build(self, make_agent: Callable[..., Agent], name: str, env: DeployedEnvironment) -> Agent:
+        model = self._trained and TrainedModel(self._trained, len(self._agents), name)
+        keywords = {} if accepts(make_agent, name, env, model) else {"bus": env.bus}
         try:
             with exit_as_error():
-                agent = make_agent(name, self._env, model, **keywords)
+                agent = make_agent(name, env, model, **keywords)
         except Exception as error:
             raise WorkerStartError(
                 f"--agent: the constructor of {name} raised:\n{user_traceback(error)}"
             ) from error
-        if self._env.agents.get(name) is not agent:
+        if env.agents.get(name) is not agent:
             raise WorkerStartError(
                 f"--agent: {type(agent).__name__}.__init__ must call super().__init__(agent_id, env, model)"
             )
         return agent
 
+    def decide(self, inputs: BriefedInputs) -> UserAnswer:
+        """Return the host's answer, with the errors, the receipt and the output of the agents."""
+        self._inputs = inputs
+        self._failures = {}
+        self._has_failed = np.zeros_like(self._has_failed)
+        answer = self.host.decide(inputs)
+        self._failures |= answer.failures
+        parts: dict[str, Any] = vars(answer) | {"failed": self._has_failed, "failures": self._failures}
+        receipt = None if answer.has_raised else self._batches.receipt
+        return UserAnswer(**parts, receipt=receipt, output=self._output.take())
+
     def get_status(self, agent: int) -> dict[str, Any]:
         """Return `Agent.get_status` of the agent with this index."""
-        return self._agents[self.agent_indices.tolist().index(agent)].get_status()
+        return self._agents[self._spec.agents.index(agent)].get_status()
 
-    def close_agents(self) -> UserAnswer:
-        """Call each agent's `Agent.close`, and return only their errors and output."""
-        self._batches.close()
-        self._failures = {}
+    def close_next(self) -> UserAnswer:
+        """Call the next agent's `Agent.close`, and interrupt it after `close_seconds`."""
+        unsent = self._batches.close()
+        position, self._failures = self._num_closed, {}
+        self._num_closed += 1
+        agent, seconds = self._agents[position], close_seconds(self._spec.coordination.message_timeout)
+
+        def cut_off(*_: object) -> NoReturn:
+            problem = f"close() of {agent.id} was cut off after {seconds:g} s (coordination.message_timeout)"
+            self._failures[problem] = Failure(problem, "", 1)
+            raise _CutOff
+
+        with self._output.capturing(), suppress(_CutOff), _alarm(seconds, cut_off):
+            self._guarded(position, agent.close)
+        return UserAnswer(0, np.empty(0), failures=self._failures, unsent=unsent, output=self._output.take())
+
+    def _take_turns(self, turn: Turn, started: float) -> None:
+        """Deliver the agents' messages, let the present ones act, and send their new messages."""
+        if self._trained:
+            self._trained.set(turn.proposal)
+        for position, agent in enumerate(self._agents):
+            agent.env.episodes_begun = self._inputs.episodes_begun
+            if position in turn.views and (infos := turn.views[position][1]) is not None:
+                agent.infos = infos
         with self._output.capturing():
-            for position, agent in enumerate(self._agents):
-                self._guarded(position, agent.close)
-        return UserAnswer(0, np.empty(0), failures=self._failures, output=self._output.take())
-
-    def _begin_episode(self) -> None:
-        super()._begin_episode()
-        self._env.episodes_begun += 1
-
-    def _answer(self, inputs: DecisionInputs, started: float) -> UserAnswer:
-        answer = super()._answer(inputs, started)
-        parts: dict[str, Any] = vars(answer) | {"failed": self._has_failed, "receipt": self._batches.receipt}
-        return UserAnswer(**parts, output=self._output.take())
-
-    def _compute_requests(
-        self, inputs: DecisionInputs, started: float
-    ) -> tuple[np.ndarray, CommunicationCost]:
-        """Deliver the agents' messages, and return their requests (n, R) or bids (n, P, R)."""
-        assert isinstance(inputs, BriefedInputs)
-        state: PlantState = inputs.state
-        observations = self._observations(state)
-        self._trained.keep_hidden_state()
-        actions, heard, cost = self._act(observations, inputs, started)
-        self._trained.set(observations, actions, heard)
-        intended = fallback_requests(state, len(PRICES) if self._bids else None)  # unless the agent decides
-        self._has_failed = np.zeros(len(self._agents), bool)
-        with self._output.capturing():
-            self._deliver(inputs, started + _WAITING_TIME_SHARE * inputs.seconds)
-            for position in np.flatnonzero(state.present & ~self._has_failed).tolist():
-                self._guarded(position, self._take_turn, position, observations[position], state, intended)
+            self._deliver(started + _WAITING_TIME_SHARE * self._inputs.seconds)
+            for position in turn.views:
+                if not self._has_failed[position]:
+                    self._guarded(position, self._act, position, turn)
         self._batches.send()
         self._batches.receipt.has_published = self._states.publish()
-        return intended, cost
 
-    def _deliver(self, inputs: BriefedInputs, deadline: float) -> None:
-        self._states.begin(inputs.briefing, deadline)
-        for message in self._batches.receive(inputs.briefing, deadline):
+    def _deliver(self, deadline: float) -> None:
+        self._states.begin(self._inputs.briefing, deadline)
+        for message in self._batches.receive(self._inputs.briefing, deadline):
             self._buses[message.recipient].inbox.append(message)
         for position, (name, bus) in enumerate(self._buses.items()):
-            self._guarded(position, _poll_all, self._agents[position], bus)
+            agent = self._agents[position]
+            self._guarded(position, _poll_all, agent, bus)
             for error in bus.errors:
                 add_failure(self._failures, name, error)
                 self._has_failed[position] = True
-            self._batches.receipt.rejected += len(bus.errors) + len(bus.inbox)
+            dropped = agent._counts.pop("dropped", 0)
+            self._batches.receipt.rejected += len(bus.errors) + len(bus.inbox) + dropped
             bus.errors.clear()
             bus.inbox.clear()
 
-    def _take_turn(
-        self, position: int, observation: np.ndarray, state: PlantState, intended: np.ndarray
-    ) -> None:
-        """Write the request of the agent at ``position`` into ``intended``."""
+    def _act(self, position: int, turn: Turn) -> None:
         agent = self._agents[position]
-        action = agent._decide_deployed(observation.copy())
-        own = slice(position, position + 1)
-        menu = None if state.menu is None else state.menu[own]
-        pending = None if state.pending is None else state.pending[own]
+        action = agent._decide_deployed(turn.views[position][0])
         try:
-            intended[own] = self._reader.from_agent_actions(
-                self._as_row(action),
-                self.agent_indices[own],
-                state.askable[own],
-                state.fair_share[own],
-                menu,
-                pending,
-            )
-        except TypeError, ValueError, RuntimeError:
-            space = self._reader.space
-            raise ActionError(
-                f"{type(agent).__name__}.act must return an action in {space}, got {action!r:.80}"
-            ) from None
-
-    def _as_row(self, action: Any) -> np.ndarray:
-        """Return an action as a batch of one. A number stands for an array of one number, and vice versa."""
-        shape = self._reader.space.shape or ()
-        array = np.asarray(action)
-        if array.size == math.prod(shape) == 1:
-            array = array.reshape(shape)
-        return array[None]
+            turn.submit(position, action)
+        except ActionError as error:
+            raise ActionError(f"{type(agent).__name__}.act returned an invalid action: {error}") from None
 
     def _guarded(self, position: int, function: Callable[..., Any], *arguments: Any) -> None:
         """Call a user's code; if it raises, count the error, and let the agent at ``position`` fall back."""
@@ -192,8 +172,28 @@ class UserAgentHost(AgentHost):
             with exit_as_error():
                 function(*arguments)
         except Exception as error:  # noqa: BLE001 - one agent's error must not stop the others
-            add_failure(self._failures, self._environment.agent_ids[self.agent_indices[position]], error)
+            add_failure(self._failures, self._agents[position].id, error)
             self._has_failed[position] = True
+
+
+def close_seconds(message_timeout: float) -> float:
+    """Return the time that each agent has for its `Agent.close`."""
+    return max(message_timeout, _MIN_CLOSE_SECONDS)
+
+
+class _CutOff(BaseException):
+    """Interrupts a user's code, even if that catches `Exception`."""
+
+
+@contextmanager
+def _alarm(seconds: float, handler: Callable[..., Any]) -> Iterator[None]:
+    """Call ``handler`` in the main thread if the block takes ``seconds``."""
+    previous = signal.signal(signal.SIGALRM, handler), signal.setitimer(signal.ITIMER_REAL, seconds)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *previous[1])
+        signal.signal(signal.SIGALRM, previous[0])
 
 
 def _poll_all(agent: Agent, bus: AgentBus) -> None:

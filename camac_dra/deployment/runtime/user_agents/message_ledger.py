@@ -4,7 +4,7 @@ from collections import Counter
 from collections.abc import Callable, Collection
 from dataclasses import dataclass
 
-from camac_dra.deployment.runtime.telemetry import MessageCounts
+from camac_dra.deployment.runtime.runtime_telemetry import MessageCounts
 from camac_dra.deployment.runtime.user_agents.receipts import Batch, BatchId, Briefing, Receipt
 
 MAX_INTERRUPTIONS = 3  # of a batch's delivery; more suggest that a message itself kills its recipient
@@ -84,6 +84,10 @@ class MessageLedger:
         self._to_resend.update((missed, process) for missed in receipt.missed)
         if receipt.has_published:
             self._published[process] = key.decision
+
+    def add_unsent(self, count: int) -> None:
+        """Record messages that were accepted after their process's last decision. They wait for good."""
+        self._counts["sent"] += count
 
     def note_loss(self, process: int) -> None:
         """Record the death of a process, with which the batches to and from it may have been lost."""

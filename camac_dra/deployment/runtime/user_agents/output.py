@@ -3,9 +3,10 @@
 import io
 import logging
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass, field
+from typing import Any
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.log_forwarding import LogCollector
@@ -17,7 +18,7 @@ class Output:
 
     stdout: str = ""
     stderr: str = ""
-    logs: list[tuple[str, int, str]] = field(default_factory=list)  # logger, level and text
+    logs: list[dict[str, Any]] = field(default_factory=list)  # the plain attributes of each record
 
 
 class _Stream(io.StringIO):
@@ -28,7 +29,11 @@ class _Stream(io.StringIO):
 class OutputRecorder:
     """Records the output of the agents in one process."""
 
-    def __init__(self) -> None:
+    def __init__(self, levels: Mapping[str, int]) -> None:
+        """Collect the log records that pass the main process's `log_levels`; its handlers then get them."""
+        for name, level in levels.items():
+            logging.getLogger(name).setLevel(level)
+            logging.getLogger(name).propagate = True
         self._logs = LogCollector("")
         self._stdout = _Stream()
         self._stderr = _Stream()
@@ -41,8 +46,23 @@ class OutputRecorder:
 
     def take(self) -> Output:
         """Return the output since the last call."""
-        logs = [(record.name, record.levelno, record.getMessage()) for record in self._logs.take()]
+        logs = [
+            {key: value for key, value in vars(record).items() if isinstance(value, str | int | float)}
+            for record in self._logs.take()
+        ]
         return Output(_drain(self._stdout), _drain(self._stderr), logs)
+
+
+def log_levels() -> dict[str, int]:
+    """Return the level of each logger that this process has configured, but not Ray's or torch's."""
+    loggers = {"": logging.root, **logging.root.manager.loggerDict}
+    return {
+        name: logger.level
+        for name, logger in loggers.items()
+        if isinstance(logger, logging.Logger)
+        and (logger.level or not logger.propagate or not name)
+        and name.partition(".")[0] not in ("ray", "torch")
+    }
 
 
 def _drain(stream: io.StringIO) -> str:
@@ -56,8 +76,8 @@ def write_output(output: Output) -> None:
     """Print and log one process's output in the main process."""
     sys.stdout.write(output.stdout)
     sys.stderr.write(output.stderr)
-    for name, level, text in output.logs:
-        if name.startswith("camac_dra.") and level >= logging.WARNING:
-            warn_once(text)  # all processes log the same warning
+    for record in map(logging.makeLogRecord, output.logs):
+        if record.name.startswith("camac_dra.") and record.levelno >= logging.WARNING:
+            warn_once(record.getMessage())  # all processes log the same warning
         else:
-            logging.getLogger(name).log(level, "%s", text)
+            logging.getLogger(record.name).handle(record)

@@ -42,7 +42,7 @@ class Receipt:
     sent: dict[int, Batch] = field(default_factory=dict)  # by receiving process
     read: list[BatchId] = field(default_factory=list)
     missed: list[BatchId] = field(default_factory=list)  # due, but not there in time
-    rejected: int = 0  # messages in the batches that were read, but that their recipients did not handle
+    rejected: int = 0  # messages that were read, but that their recipients did not handle or had to drop
     refused: int = 0  # messages whose batch the bus did not accept
     has_published: bool = False  # whether any agent published its state
 
@@ -52,11 +52,13 @@ class BriefedInputs(DecisionInputs):
     """The inputs of a process that runs a user's agents."""
 
     briefing: Briefing = field(default_factory=lambda: Briefing(0))
+    episodes_begun: int = 1  # in the whole deployment
 
 
 @dataclass(frozen=True)
 class UserAnswer(AgentAnswer):
     """The answer of a process that runs a user's agents."""
 
-    receipt: Receipt | None = None  # None outside a decision
+    receipt: Receipt | None = None  # None outside a decision, or if the policy has raised
+    unsent: int = 0  # messages that were accepted after the last decision
     output: Output = field(default_factory=Output)

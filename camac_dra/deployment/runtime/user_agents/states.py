@@ -4,6 +4,8 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
+import numpy as np
+
 from camac_dra.coordination.agent import STATE, TOPIC
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.deployment.runtime.user_agents.batches import mailbox_of
@@ -37,7 +39,8 @@ class StateExchange:
 
     def put(self, agent_id: str, state: State) -> None:
         """Keep an agent's state for `publish`."""
-        state[STATE].flags.writeable = False  # all its readers in a process share it
+        if isinstance(state[STATE], np.ndarray):
+            state[STATE].flags.writeable = False  # all its readers in a process share it
         self._new[agent_id] = dict(state)
 
     def publish(self) -> bool:
@@ -45,8 +48,8 @@ class StateExchange:
         if not self._new:
             return False
         before = self._states[self._process]  # for a process that is still in this decision
-        now = self._states[self._process] = before | self._new
-        self._new = {}
+        new, self._new = self._new, {}  # an agent's thread may add to it
+        now = self._states[self._process] = before | new
         value = {"before": before, "now": now}
         try:
             self._bus.publish(mailbox_of(self._process), TOPIC, value, version=self._briefing.decision)
