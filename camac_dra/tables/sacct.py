@@ -13,7 +13,7 @@ from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.durations import in_seconds
 from camac_dra.tables.inference.sums import is_multiple
 from camac_dra.tables.inference.time_columns import number_as_date
-from camac_dra.tables.io.gres import count_gpus
+from camac_dra.tables.io.sacct import count_gpus
 from camac_dra.tables.options import NONE, ROWS, Columns
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError

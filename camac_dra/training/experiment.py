@@ -28,7 +28,7 @@ from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines, is_still_improving
 from camac_dra.training.evaluation.episodes import selection_seed
 from camac_dra.training.evaluation.overview import write_references, write_verdicts
 from camac_dra.training.evaluation.progress import begin_stage, comparison_progress
@@ -39,7 +39,6 @@ from camac_dra.training.evaluation.third_party.competition import comparable_sco
 from camac_dra.training.evaluation.third_party.reuse import reused_instances
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.training.global_generators import preserved_global_generators, seed_global_generators
-from camac_dra.training.improvement import is_still_improving
 from camac_dra.training.initial_agents import InitialAgents, initial_provenance, load_initial_agents
 from camac_dra.training.persistence.inputs import OutputWatch, changed_inputs, changed_inputs_error
 from camac_dra.training.persistence.run_directory import (

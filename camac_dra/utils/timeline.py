@@ -1,4 +1,4 @@
-"""Convert between dates and a shop's working time.
+"""Convert between dates and a shop's working time, and round that time for display.
 
 Shapes: T times or dates, S shifts, C clock changes. An instant is in seconds since 1970 in UTC, and a clock
 time is the same count on the local clock. They are equal if no time zone is known.
@@ -6,6 +6,7 @@ time is the same count on the local clock. They are equal if no time zone is kno
 
 from __future__ import annotations
 
+import math
 from bisect import bisect
 from dataclasses import dataclass
 from datetime import UTC, date, datetime, timedelta, tzinfo
@@ -27,6 +28,7 @@ _THURSDAY = 3  # the weekday of 1970-01-01
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _STEP = 5 * DAY  # no zone changes its clock twice within this time
 _MAX_SECONDS = 400 * 365 * DAY  # before or after time 0
+_SIGNIFICANT_DIGITS = 12
 
 
 @dataclass(frozen=True)
@@ -172,3 +174,16 @@ def _worked(starts: np.ndarray, ends: np.ndarray, moments: np.ndarray) -> np.nda
     totals = np.append(0.0, np.cumsum(ends - starts))
     begun = starts.searchsorted(moments)
     return totals[begun] - np.maximum(np.append(-np.inf, ends)[begun] - moments, 0.0)
+
+
+def rounded_times(times: np.ndarray) -> np.ndarray:
+    """Round times of any shape to 12 significant digits of the largest finite one.
+
+    The rounding is monotone: within one call, operations that touch still touch, and none overlap.
+    """
+    times = np.asarray(times, np.float64)
+    largest = np.abs(times).max(where=np.isfinite(times), initial=0.0) or 1.0
+    decimals = _SIGNIFICANT_DIGITS - 1 - math.floor(math.log10(largest))
+    # Unlike np.round, Python's round is exact at any magnitude. Adding zero turns -0.0 into 0.0.
+    rounded = [round(time, decimals) + 0.0 for time in times.ravel().tolist()]
+    return np.reshape(rounded, times.shape)

@@ -17,9 +17,8 @@ from camac_dra.training.persistence.run_directory import read_sessions
 from camac_dra.training.persistence.storage import stored
 from camac_dra.training.studies import benchmark
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.code_files import code_digests
 from camac_dra.utils.config.config_loader import as_yaml, build_config
-from camac_dra.utils.data_files import input_digests, option_digests
+from camac_dra.utils.data_files import code_digests, input_digests, option_digests
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.training.small_runs import SHORT_EPISODES, SignalAfter, metrics_of, resume, train

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from camac_dra.run import main
-from camac_dra.training import improvement
+from camac_dra.training.evaluation import comparison
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.resume_command import with_setting
 from camac_dra.training.training_loop import Status, TrainingLoop
@@ -71,12 +71,12 @@ def test_the_size_and_the_direction_of_the_late_change_decide(monkeypatch, most_
         "most_likely": {halfway: most_likely[0]},
         "sampled": dict(zip((untrained, halfway, final), sampled, strict=True)),
     }
-    monkeypatch.setattr(improvement, "with_starting_weights", lambda policy: untrained)
+    monkeypatch.setattr(comparison, "with_starting_weights", lambda policy: untrained)
     monkeypatch.setattr(
-        improvement, "held_out_measures", lambda _, each: {"score": scores[each.action_mode][each]}
+        comparison, "held_out_measures", lambda _, each: {"score": scores[each.action_mode][each]}
     )
     validation = {"action_mode": "most_likely", "score": most_likely[1]}
-    assert improvement.is_still_improving(stores(), halfway, final, validation) == expected
+    assert comparison.is_still_improving(stores(), halfway, final, validation) == expected
 
 
 @pytest.mark.parametrize("earlier", ["", " --training.num_episodes 8", " --training.num_episodes=8"])

@@ -1,14 +1,16 @@
-"""Quote the users' own text in ``sacct --parsable`` output, which escapes neither "|" nor quotation marks."""
+"""The quirks of Slurm's text output."""
 
 import re
 
 _FREE_TEXT = rb"JobName|\w*Comment|Constraints|Extra|SubmitLine|WorkDir"
+_GPUS = re.compile(r"(?:gres[:/])?gpu(?::[^=]+?)??(?:[:=](\d+))?")
 
 
 def quote_free_text(text: bytes) -> bytes:
     """Return ``sacct`` output as valid delimited text, and any other text unchanged.
 
-    A line with surplus separators stays malformed if they could belong to fields that are not adjacent.
+    ``sacct --parsable`` escapes neither "|" nor quotation marks in the users' own text. A line with surplus
+    separators stays malformed if they could belong to fields that are not adjacent.
     """
     header = text[: text.find(b"\n") + 1]
     names = header.rstrip().split(b"|")
@@ -31,3 +33,9 @@ def quote_free_text(text: bytes) -> bytes:
         return b"|".join(cells)
 
     return b"\n".join(map(quote, text.split(b"\n")))
+
+
+def count_gpus(resources: str) -> int:
+    """Add up GPUs in any version's spelling: ``gres:gpu``, ``gres/gpu:a100=2`` or ``gpu:v100:4(S:0-1)``."""
+    entries = re.sub(r"\(.*?\)", "", resources).split(",")
+    return sum(int(match[1] or 1) for match in map(_GPUS.fullmatch, entries) if match)

@@ -21,13 +21,21 @@ from camac_dra.training.evaluation.progress import begin_stage, comparison_progr
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.tasks.baselines import baselines_in_background
-from camac_dra.training.evaluation.third_party.competition import Champion
+from camac_dra.training.evaluation.third_party.competition import Champion, comparable_score
 from camac_dra.training.evaluation.workers.own_workers import evaluation_workers
 from camac_dra.training.evaluation.workers.spreading import Planned
+from camac_dra.training.starting_weights import with_starting_weights
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.algorithms import bidding_spec
+from camac_dra.utils.schema.model import MOST_LIKELY, SAMPLED
+
+# Shares of the gain over untrained agents, for `is_still_improving`. Steady learning at a linearly decaying
+# rate has 0.25 of both.
+MIN_CHANGE = 0.1
+MIN_RISE = 0.05
 
 
 def compare(
@@ -157,3 +165,31 @@ def validate(config: Config, policy: JointPolicy, champion: Champion | None = No
     best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
     scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
+
+
+def is_still_improving(
+    config: Config, halfway: JointPolicy, final: JointPolicy, validation: Mapping[str, Any]
+) -> bool:
+    """Return whether the score changed much after ``halfway``, and for the better.
+
+    The action mode of the ``final`` agents' ``validation`` gives the size of the change. Sampled actions give
+    its direction where possible, because the most likely ones improve in jumps. The test plays the validation
+    episodes up to four times.
+    """
+    if bidding_spec(config.model.bidding).pretrained:  # there are no untrained agents
+        return False
+
+    def score(policy: JointPolicy | None, mode: str) -> float:
+        assert policy is not None
+        policy.action_mode = mode
+        return comparable_score(held_out_measures(config, policy))
+
+    before, after = score(halfway, validation["action_mode"]), comparable_score(validation)
+    mode = SAMPLED if SAMPLED in final.action_modes else MOST_LIKELY
+    untrained = score(with_starting_weights(halfway), mode)
+    if abs(after - before) <= MIN_CHANGE * (after - untrained):
+        return False
+    if mode != validation["action_mode"]:
+        before, after = score(halfway, mode), score(final, mode)
+    has_risen = after - before > MIN_RISE * (after - untrained)
+    return has_risen and before >= untrained  # a rise after a fall may be chance

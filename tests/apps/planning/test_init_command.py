@@ -8,7 +8,7 @@ import pytest
 
 import camac_dra
 from camac_dra.apps.planning import configuration
-from camac_dra.apps.planning.derived_settings import derive_schedule
+from camac_dra.apps.planning.cli.init_config import derive_schedule
 from camac_dra.environment import VectorEnvironment
 from camac_dra.run import main
 from camac_dra.tables import Demand

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from camac_dra.apps.holding.jobs import NO_LIMIT
 from camac_dra.apps.holding.schedulers.scheduler import CPUS, GPUS, RELEASABLE, Job, JobState
-from camac_dra.tables.io.gres import count_gpus
+from camac_dra.tables.io.sacct import count_gpus
 from camac_dra.utils.errors import PlantError
 
 MARK = "can-wait"

@@ -1,18 +1,38 @@
 """Loads the agents of a checkpoint. This is the only module of the package that needs torch."""
 
+from inspect import getattr_static
+
 import numpy as np
 import torch
 
 from camac_dra.apps.shop.scheduling.passes import Agents
-from camac_dra.apps.shop.scheduling.subclasses import check_subclass
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.boards import board_model_of
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.deciding import decide_together
 from camac_dra.models.distributions import ScoreHead
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.errors import CapabilityError, CheckpointError
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+# These decide what the agents observe, and how the shop runs.
+_REFUSED = (
+    "features",
+    "num_features",
+    "offer",
+    "list_bids",
+    "tie_order",
+    "award_machines",
+    "draw",
+    "settle",
+    "settle_in_place",
+    "is_finished",
+    "schedules",
+)
+# The user's table, and the built-in rules and objective, replace these.
+_REPLACED = ("begin", "_open", "heuristics", "score_metric")
 
 
 def load_agents(checkpoint: StrPath, *, trust: bool = False) -> Agents:
@@ -20,7 +40,7 @@ def load_agents(checkpoint: StrPath, *, trust: bool = False) -> Agents:
 
     Raises:
         CheckpointError: the checkpoint is unreadable or untrusted, or its agents do not bid for machines.
-        CapabilityError: see `check_subclass`.
+        CapabilityError: see `_check_subclass`.
     """
     return agents_of(load_policy(find_checkpoint(checkpoint, prefer_best=True), trust=trust), checkpoint)
 
@@ -51,5 +71,33 @@ def agents_of(policy: JointPolicy, checkpoint: StrPath) -> Agents:
         return result
 
     is_plain = problem.dynamics.built_in_kind == "job_shop"
-    caveats = (*policy.caveats, *check_subclass(problem))
+    caveats = (*policy.caveats, *_check_subclass(problem))
     return Agents(scores, is_plain, caveats, problem.dynamics.options, policy.has_boards)
+
+
+def _check_subclass(problem: EnvironmentConfig) -> list[str]:
+    """Return warnings about the overrides of a shop's class that do not apply to a user's table.
+
+    A plan is made without an instance of that class.
+
+    Raises:
+        CapabilityError: the class changes the observations or the course of the shop.
+    """
+    scenario = dynamics_class(problem)
+    base = dynamics_class(problem.with_value("dynamics.kind", problem.dynamics.built_in_kind))
+
+    def overridden(names: tuple[str, ...]) -> str:
+        changed = (name for name in names if getattr_static(scenario, name) != getattr_static(base, name))
+        return ", ".join(changed)
+
+    if names := overridden(_REFUSED):
+        raise CapabilityError(
+            f"--checkpoint: {scenario.__name__} overrides {names}, but this command runs the built-in "
+            f"{base.__name__}. To play your class, use evaluate --data ORDERS --schedule FILE.csv"
+        )
+    if names := overridden(_REPLACED):
+        return [
+            f"{scenario.__name__} overrides {names}, which has no effect here: the orders are taken as they "
+            "are, with the built-in rules and objective."
+        ]
+    return []

@@ -17,7 +17,7 @@ from camac_dra.utils.file_handler import StrPath, atomic_write_files
 from camac_dra.utils.reporting.page.labels import printable
 from camac_dra.utils.reporting.reports import escape_csv_cell
 from camac_dra.utils.shop import Schedule
-from camac_dra.utils.shop_times import rounded_times
+from camac_dra.utils.timeline import rounded_times
 
 PAGE_SUFFIX = ".html"
 _MAX_LISTED = 20  # late orders in a sentence

@@ -1,6 +1,6 @@
 """The common part of the scenarios that run on the floor of `events`.
 
-Axes: B environments, N agents, R resources, Q bids.
+Axes: B environments, N agents, R resources, Q bids, L operations per order, O options.
 """
 
 from abc import abstractmethod
@@ -13,13 +13,14 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
-from camac_dra.environment.scenarios.job_shop.metrics import floor_metrics
 from camac_dra.environment.score_metric import GAP, ScoreMetric
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Schedule, Shop, gap
+
+_ROUNDING = 1e-9  # relative to the clock
 
 
 class ShopScenario(Dynamics):
@@ -101,8 +102,8 @@ class ShopScenario(Dynamics):
         return {"makespan": world["clock"], "gap": gap(world["clock"], world["best"], world["gap_origin"])}
 
     def redefined_metrics(self, world: World) -> dict[str, np.ndarray]:
-        """Return the `floor_metrics`."""
-        return floor_metrics(world)
+        """Return the `_floor_metrics`."""
+        return _floor_metrics(world)
 
     def schedules(self, world: World) -> tuple[Schedule, ...]:
         """Return the machine and the real start and end of every operation."""
@@ -158,3 +159,39 @@ def is_unmodified_shop(problem: EnvironmentConfig, scenario: type[Dynamics]) -> 
         and problem.reward_function == "efficiency"
         and problem.reward_fn is None
     )
+
+
+def _floor_metrics(world: World) -> dict[str, np.ndarray]:
+    """Return these metrics, (B,) each, of the operations that have started, measured on the clock.
+
+    - ``utilisation``: the share of the machines' time, since the first release, spent on work and set-ups.
+    - ``waited``: the mean time from an order's being ready for an operation to its start, in the shop's unit.
+    - ``conflict_rate``: the share of the operations that had to wait.
+
+    They replace the metrics that all scenarios share, which count steps: a shop's steps are auctions that
+    take no time. These depend neither on the number of steps nor on the padding of a batch.
+    """
+    clock = world["clock"]
+    durations = _durations(world)
+    starts = world["starts"][..., :-1]
+    ends = starts + durations
+    has_started = np.arange(starts.shape[2]) < world["begun"][..., None]  # (B, N, L)
+    ready = np.concatenate([world["release"][..., None], ends[..., :-1]], axis=2)
+    waits = np.where(has_started, starts - ready, 0.0)
+    has_waited = waits > _ROUNDING * clock[:, None, None]
+    num_started = np.maximum(world["begun"].sum(axis=1), 1)
+    busy = (durations - (ends - clock[:, None, None]).clip(0.0)).sum(axis=(1, 2))
+    machine_time = world["num_machines"] * (clock - world["release"].min(axis=1))
+    return {
+        "utilisation": np.divide(busy, machine_time, out=np.zeros(len(clock)), where=machine_time > 0.0),
+        "waited": waits.sum(axis=(1, 2), where=has_waited) / num_started,
+        "conflict_rate": has_waited.sum(axis=(1, 2)) / num_started,
+    }
+
+
+def _durations(world: World) -> np.ndarray:
+    """Return each operation's real time (B, N, L) with its set-up, or 0 if it has not started."""
+    by_option = world["chosen"] * (world["real_times"] + world["options"]["setup"] * world["paid_setup"])
+    before_option = np.pad(by_option.cumsum(axis=1), [(0, 0), (1, 0)])  # (B, O + 1)
+    envs = np.arange(len(by_option))[:, None, None]
+    return np.diff(before_option[envs, world["first_option"]], axis=2)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from camac_dra.utils.shop_times import rounded_times
+from camac_dra.utils.timeline import rounded_times
 
 
 def test_rounding_errors_vanish_and_the_shape_stays():
