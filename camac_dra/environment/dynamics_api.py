@@ -6,12 +6,10 @@ decides how much of each request to grant. Finally, the scenario computes the ef
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import Any, ClassVar
 
 import numpy as np
 
@@ -26,10 +24,8 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.scenarios import KINDS
+from camac_dra.utils.shop import Schedule
 from camac_dra.utils.upload.local_files import with_local_paths
-
-if TYPE_CHECKING:
-    from camac_dra.utils.shop import Schedule
 
 _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps

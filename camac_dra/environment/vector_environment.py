@@ -8,8 +8,6 @@ the queues, and unserved demand waits or is lost. Finally, every agent receives 
 Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
-from __future__ import annotations
-
 import copy
 import json
 import math
@@ -17,7 +15,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, cast
 
 import numpy as np
 from gymnasium import spaces
@@ -44,9 +42,7 @@ from camac_dra.utils.customisation import Fixed
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
 from camac_dra.utils.schema.resolver import as_mechanism
-
-if TYPE_CHECKING:
-    from camac_dra.utils.shop import Schedule
+from camac_dra.utils.shop import Schedule
 
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]
 

@@ -10,22 +10,8 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.dynamics_api import day_length
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
-from camac_dra.training.online.learner import AgentLearner, LearnerState, OnlineSettings, Update
-from camac_dra.training.online.slack import OnlineLearner
+from camac_dra.training.online.learner import AgentLearner, OnlineSettings
 from camac_dra.utils.schema.algorithms import BIDDING_SPECS
-
-__all__ = [
-    "AgentLearner",
-    "LearnerState",
-    "LearningPolicy",
-    "OnlineLearner",
-    "OnlineSettings",
-    "Update",
-    "agent_networks",
-    "learns_online",
-    "make_online_learner",
-    "make_online_settings",
-]
 
 
 def learns_online(policy: object) -> bool:
@@ -72,9 +58,8 @@ class LearningPolicy:
     description = "the trained agents, each learning on its own while it works"
     agreement: Agreement | None = None
 
-    def __init__(self, policy: JointPolicy, learning_rate: float | None = None) -> None:
+    def __init__(self, policy: JointPolicy) -> None:
         self._policy = policy
-        self._learning_rate = learning_rate
         self._learners: list[AgentLearner] = []
 
     @property
@@ -85,7 +70,7 @@ class LearningPolicy:
     def begin(self, env: VectorEnvironment) -> None:
         """Give every agent of every environment its own copy of the trained network."""
         agents = range(env.num_agents)
-        settings = make_online_settings(self._policy, env, self._learning_rate)
+        settings = make_online_settings(self._policy, env)
         self._learners = [make_online_learner(self._policy, agents, settings) for _ in range(env.num_envs)]
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:

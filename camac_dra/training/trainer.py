@@ -439,9 +439,8 @@ class Trainer:
         if not self._change:
             return float(held_out_measures(self.config, policy)["score"])
         episodes = validation_episodes(self.config)
-        return evaluate_sequentially(policy, self.env, episodes, selection_seed(self.config)).means()[
-            "avg_reward"
-        ]
+        result = evaluate_sequentially(policy, self.env, episodes, selection_seed(self.config))
+        return result.means()["avg_reward"]
 
     def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
@@ -524,10 +523,7 @@ class Trainer:
                 f"but this Trainer's model is {self._model_description()}"
             )
         self._close()
-        with (
-            reporting_corruption(path),
-            self._on_learner_device(),
-        ):  # the optimiser's state belongs on that device
+        with reporting_corruption(path), self._on_learner_device():  # the optimiser's state belongs there
             checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._restore_learner({**state["learner"], **parts}, state["trainer"]["env_steps"])

@@ -213,6 +213,11 @@ def format_some_names(names: Iterable[str]) -> str:
     return ", ".join(listed[:_MAX_WARNING_NAMES]) + f" and {others:,} more" * (others > 0)
 
 
+def escape_unprintable(text: str) -> str:
+    """Escape control characters, which a terminal would obey."""
+    return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
+
+
 # Each check raises ``error`` with a message that starts with ``name``.
 
 

@@ -23,13 +23,9 @@ from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint, read_c
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy, load_policy_for
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.online_learning import (
-    LearnerState,
-    OnlineLearner,
-    OnlineSettings,
-    Update,
-    agent_networks,
-)
+from camac_dra.training.online.learner import LearnerState, OnlineSettings, Update
+from camac_dra.training.online.slack import OnlineLearner
+from camac_dra.training.online_learning import agent_networks
 from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, shifting, trained_run
 from tests.real_kubernetes import eventually

@@ -30,12 +30,8 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models import DQNAgent, load_model, load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.training import Trainer
-from camac_dra.training.online_learning import (
-    OnlineLearner,
-    agent_networks,
-    make_online_learner,
-    make_online_settings,
-)
+from camac_dra.training.online.slack import OnlineLearner
+from camac_dra.training.online_learning import agent_networks, make_online_learner, make_online_settings
 from camac_dra.utils import FileHandler
 from tests.released.holding import deploy_for_a_day
 

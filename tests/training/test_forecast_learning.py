@@ -12,11 +12,8 @@ from camac_dra.deployment.runtime.deploy import Request, deploy
 from camac_dra.deployment.runtime.deployment import Options
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.online_learning import (
-    LearningPolicy,
-    OnlineSettings,
-    make_online_learner,
-)
+from camac_dra.training.online.learner import OnlineSettings
+from camac_dra.training.online_learning import LearningPolicy, make_online_learner
 from camac_dra.training.starting_weights import with_starting_weights
 from tests.forecasting import forecast_problem, held_out_env, new_agents, play
 

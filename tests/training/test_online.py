@@ -11,13 +11,9 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
-from camac_dra.training.online_learning import (
-    LearningPolicy,
-    OnlineLearner,
-    OnlineSettings,
-    agent_networks,
-    make_online_learner,
-)
+from camac_dra.training.online.learner import OnlineSettings
+from camac_dra.training.online.slack import OnlineLearner
+from camac_dra.training.online_learning import LearningPolicy, agent_networks, make_online_learner
 from tests.deadlines import trained_run
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from camac_dra.models.deciding import Decider
-from camac_dra.training.online_learning import AgentLearner, LearnerState, Update
+from camac_dra.training.online.learner import AgentLearner, LearnerState, Update
 
 
 @dataclass(frozen=True)

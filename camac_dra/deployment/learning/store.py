@@ -27,7 +27,8 @@ from camac_dra.models.checkpoints import (
     read_part,
 )
 from camac_dra.models.files import reporting_corruption, tensors_to_arrays
-from camac_dra.training.online_learning import LearnerState, OnlineSettings, make_online_learner
+from camac_dra.training.online.learner import LearnerState, OnlineSettings
+from camac_dra.training.online_learning import make_online_learner
 from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError

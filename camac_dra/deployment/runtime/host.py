@@ -27,7 +27,7 @@ from camac_dra.environment.mailbox import Links
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.deciding import Decider, Heard, SilentDecider, sums_messages
-from camac_dra.training.online_learning import LearnerState, OnlineSettings
+from camac_dra.training.online.learner import LearnerState, OnlineSettings
 from camac_dra.utils.imports import exit_as_error
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig, EnvironmentConfig

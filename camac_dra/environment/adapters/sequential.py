@@ -12,7 +12,7 @@ import numpy as np
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.customisation import signature_of
+from camac_dra.utils.customisation import accepts
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -128,7 +128,7 @@ class SequentialEnvironment:
         if seed is not None:
             self._env.core.reset(seed)  # an override may never reset the core,
             self._env.core._seed_generators(seed)  # or reset it without the seed
-        seeded = seed is not None and _takes_seed(self._env.reset)
+        seeded = seed is not None and accepts(self._env.reset, seed=0)
         self._read_observations(self._env.reset(seed=seed) if seeded else self._env.reset())
 
     def _next_episode(self) -> None:
@@ -228,14 +228,6 @@ class SequentialEnvironment:
         return ConfigurationError(
             f"{type(self._env).__name__}.{method} must return {rule}, got {actual}{when}"
         )
-
-
-def _takes_seed(reset: Callable[..., Any]) -> bool:
-    try:
-        signature_of(reset).bind(seed=0)
-    except TypeError:
-        return False
-    return True
 
 
 def _to_float_array(value: Any) -> np.ndarray:

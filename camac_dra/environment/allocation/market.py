@@ -175,9 +175,8 @@ def _class_price_levels(
         for group, inside in enumerate(members > 0.0):
             others = members.T[inside] @ price - price[:, group, None]  # (B, c, R)
             at = np.interp(prices[:, None] + others[:, :, None], scale, levels)  # (B, c, P, R)
-            group_demand = demand_at(total[:, inside, None], at).sum(
-                axis=1
-            )  # (B, P, R) at each price of this group
+            # (B, P, R) at each price of this group
+            group_demand = demand_at(total[:, inside, None], at).sum(axis=1)
             price[:, group] = np.interp(clearing_level(group_demand, available[:, group]), levels, scale)
         if np.abs(price - before).max() < _PRICE_TOLERANCE:
             break

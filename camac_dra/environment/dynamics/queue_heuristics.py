@@ -60,9 +60,8 @@ class LeastSlack(Heuristic):
             pending = state.pending[:, :, resource, None]
             limit = state.offer.most[:, :, resource, None]
             demand_by_rank = np.maximum(pending - np.take_along_axis(recent, self._newest, axis=2), 0.0)
-            request_per_unit = np.maximum(
-                limit / np.maximum(pending, SMALLEST), 1.0
-            )  # compensates for yield losses
+            # Compensates for yield losses.
+            request_per_unit = np.maximum(limit / np.maximum(pending, SMALLEST), 1.0)
             requested[:, :, resource] = self._allocate(
                 env, np.minimum(demand_by_rank * request_per_unit, limit), resource
             )

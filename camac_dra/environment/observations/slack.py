@@ -187,9 +187,8 @@ class SlackObserver:
         ahead = self._profile.take(slot + 1 + np.arange(self._lookaheads[-1] + 1), axis=0, mode="wrap")
         lowest = np.minimum.accumulate(ahead)[self._lookaheads]
         history = np.concatenate([self._averages, usual[None], lowest]).swapaxes(0, 1)  # (B, 8, R)
-        needed = capacity_per_served_unit(
-            state.offer.most, state.pending
-        )  # (B, N, R) granted units per served one
+        # (B, N, R) granted units per served one
+        needed = capacity_per_served_unit(state.offer.most, state.pending)
         self._table[:, :, SlackFeature.PREMIUM] = state.last_paid * needed
         self._table[:, :, SlackFeature.TARIFF] = tariff * needed
         self._table[:, :, SlackFeature.RECENT_TARIFF : SlackFeature.LATE_COST] = (

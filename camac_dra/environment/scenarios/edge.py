@@ -332,9 +332,8 @@ class Edge(Dynamics):
                 for b, agent_weights in enumerate(weights):
                     city = {name: values[b] for name, values in draw.items()}
                     price = self.settings.upload_cost * city["distance"]
-                    gain = (
-                        agent_weights[:, None] * (1.0 + loss) - price
-                    )  # (N, L) of a unit served instead of lost
+                    # (N, L) of a unit served instead of lost
+                    gain = agent_weights[:, None] * (1.0 + loss) - price
                     step_grants[b], earned = best_split(city, gain)
                     bound[b] += (earned - loss * agent_weights @ city["demand"]) / unit
         return Plan(grants, bound)

@@ -366,9 +366,8 @@ class Manufacturing(Dynamics):
         out[..., 4] = (work - (work.sum(axis=1) / np.maximum(left.sum(axis=1), 1))[:, None]) / mean
         out[..., 5] = entries(queue, world["after"]) * has_next / mean
         out[..., 6] = entries(load, world["after"]) * has_next
-        passed = np.exp(
-            (world["work"][..., 0] - work) / (PROXIMITY_SCALE * mean)
-        )  # ``near`` was computed at reset
+        # ``near`` was computed at reset
+        passed = np.exp((world["work"][..., 0] - work) / (PROXIMITY_SCALE * mean))
         out[..., 7:10] = world["near"] @ needs * passed[..., None]
         if self.settings.minimise == "tardiness":
             out[..., 10] = np.exp(-order_slack(world) / (LOOK_AHEAD * mean))

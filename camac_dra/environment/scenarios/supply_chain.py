@@ -277,9 +277,8 @@ class SupplyChain(Dynamics):
         return {
             "period": np.zeros(batch_size),
             "stock": np.tile(np.array(self.settings.stock), (batch_size, 1)),  # (B, N)
-            "transit": np.zeros(
-                (batch_size, stages, self._lead.max() + 1)
-            ),  # (B, N, M) by periods until arrival
+            # (B, N, M) by periods until arrival
+            "transit": np.zeros((batch_size, stages, self._lead.max() + 1)),
             "owed": np.zeros(batch_size),
             "profit": np.zeros(batch_size),
             "filled": np.zeros(batch_size),  # demand so far that was met from stock

@@ -470,9 +470,8 @@ def _add_durations(
     starts = [one for one in later if one is not end and (one.has_topic("start") or one.has_topic("launch"))]
     ran = next((one for one in starts if _is_later(end, one)), start)
     end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
-    durations = np.where(
-        np.isnan(ran.times), 0.0, _start_to_end(end, ran)
-    )  # a job that never started holds nothing
+    # A job that never started holds nothing.
+    durations = np.where(np.isnan(ran.times), 0.0, _start_to_end(end, ran))
     durations = np.where(
         np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(durations < 0, np.nan, durations)
     )

@@ -283,7 +283,7 @@ def batch_seed(seed: int, index: int) -> int:
 
 def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
     """Return whether ``policy`` is unmodified agents of ``AuctionPPO``, whose bids are never 0 or random."""
-    if not hasattr(policy, "actors"):  # baselines run without torch
+    if not _is_trained(policy):
         return False
     from camac_dra.models.acting import JointPolicy
     from camac_dra.models.distributions import ScoreHead

@@ -170,9 +170,8 @@ def draw_network(axes: Axes, topology: Any) -> None:
 
 def _sample_edges(topology: Any) -> tuple[np.ndarray, np.ndarray]:
     """Return the edge endpoints (E, 2) and weights (E,), subsampled for very large networks."""
-    if (
-        _is_uniform_complete_graph(topology) and topology.num_edges > MAX_EDGES
-    ):  # avoid building the full edge list
+    # Avoid building the full edge list.
+    if _is_uniform_complete_graph(topology) and topology.num_edges > MAX_EDGES:
         edges = np.random.default_rng(0).integers(len(topology.agents), size=(MAX_EDGES, 2))
         return edges, np.ones(MAX_EDGES)
     weights = topology.weights
@@ -193,9 +192,8 @@ def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
         return
     extent = float(np.ptp(ends, axis=(0, 1)).max())
     total_length = np.linalg.norm(ends[:, 0] - ends[:, 1], axis=1).sum() / extent
-    opacity = float(
-        np.clip(120.0 / max(total_length, 1.0), 0.05, 1.0)
-    )  # fade edges to keep dense graphs legible
+    # Fade edges to keep dense graphs legible.
+    opacity = float(np.clip(120.0 / max(total_length, 1.0), 0.05, 1.0))
     lines = LineCollection(list(ends), linewidths=0.5 + opacity, alpha=opacity, colors=GREY, zorder=1)
     lines.set_rasterized(len(ends) > MAX_VECTOR_EDGES)
     if len(np.unique(weights)) > 1:

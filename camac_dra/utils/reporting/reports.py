@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import (
     FileHandler,
     StrPath,
@@ -58,18 +58,11 @@ class MetricsExporter:
         - ``hdf5``: one array per metric.
         - ``html``: a report page.
         """
-        self.output_format = output_format
-        self._check_format()
-
-    def _check_format(self) -> None:
-        if self.output_format not in FORMATS:
-            raise ConfigurationError(
-                f"output_format must be one of {', '.join(FORMATS)}, got {self.output_format!r}"
-            )
+        self.output_format = check_one_of("output_format", output_format, FORMATS, ConfigurationError)
 
     def export(self, metrics: Mapping[str, Any], path: StrPath) -> None:
         """Write all metrics to ``path`` atomically."""
-        self._check_format()
+        check_one_of("output_format", self.output_format, FORMATS, ConfigurationError)  # if assigned
         if self.output_format == "html":
             self.export_html_report(metrics, path)
         elif self.output_format == "csv":
@@ -262,9 +255,8 @@ def _make_trajectory_panels(trajectories: Mapping[str, Any]) -> list[Panel]:
         )
         for column in range(num_dimensions)
     ]
-    return [panel for panel in panels if any(np.ptp(line) > 0.0 for line in panel.lines.values())] or panels[
-        :1
-    ]
+    varying = [panel for panel in panels if any(np.ptp(line) > 0.0 for line in panel.lines.values())]
+    return varying or panels[:1]
 
 
 def _as_trajectory_array(name: str, values: Any) -> np.ndarray:

@@ -13,6 +13,7 @@ from camac_dra.apps.holding.deployment.report import Report
 from camac_dra.deployment.runtime.ledger import log_rows
 from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.training.persistence.run_directory import lock_directory
+from camac_dra.utils.errors import escape_unprintable
 from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.reporting.reports import escape_csv_cell
@@ -47,9 +48,9 @@ class Journal:
     def add(self, poll: Poll) -> None:
         """Log a poll's releases and new problems, and `save` every `SAVE_SECONDS`."""
         for problem in poll.problems[:_MAX_WARNINGS]:
-            count_problem(self._report.problems, _printable(problem))
+            count_problem(self._report.problems, escape_unprintable(problem))
             if problem not in self._last.problems:
-                _log.warning("%s", _printable(problem))
+                _log.warning("%s", escape_unprintable(problem))
         self._report.releases.update(release.reason for release in poll.releases)
         time = datetime.fromtimestamp(poll.time, UTC).isoformat(timespec="seconds")
         if poll.releases or (math.isfinite(poll.held) and poll.held != self._last.held):
@@ -78,10 +79,8 @@ class Journal:
 
 def _cells(release: Release, poll: Poll) -> list[str]:
     job = release.job
-    texts = [escape_csv_cell(_printable(text)) for text in (job.id, job.name, job.team, release.reason)]
+    texts = [
+        escape_csv_cell(escape_unprintable(text)) for text in (job.id, job.name, job.team, release.reason)
+    ]
     numbers = (job.tasks, job.size, poll.time - job.submit, poll.price, release.advantage)
     return texts + [f"{number:.7g}" if math.isfinite(number) else "" for number in numbers]
-
-
-def _printable(text: str) -> str:
-    return "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)

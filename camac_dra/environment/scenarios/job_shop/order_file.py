@@ -14,6 +14,7 @@ from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import Orders, read_orders, select_shops
 from camac_dra.utils import shell
 from camac_dra.utils.config.validation import checked, warn_once
+from camac_dra.utils.errors import escape_unprintable
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop, tardiness
@@ -144,12 +145,12 @@ def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[
     notes = [f"Read {_describe_size(shops)} from {source}.", orders.layout, *orders.notes]
     if not plain and all(shop.due is None for shop in shops):
         notes.append("There are no due dates.")
-    return tuple(map(_printable, [*notes, *_hopeless_warning(shops)]))
+    return tuple(map(escape_unprintable, [*notes, *_hopeless_warning(shops)]))
 
 
 def reading_warnings(orders: Orders) -> tuple[str, ...]:
     """Return those of the `reading_notes` whose guess may change the work or the verdict."""
-    return tuple(map(_printable, [*orders.warnings, *_hopeless_warning(orders.shops)]))
+    return tuple(map(escape_unprintable, [*orders.warnings, *_hopeless_warning(orders.shops)]))
 
 
 def labelled_notes(notes: Sequence[str], warnings: Sequence[str]) -> tuple[str, ...]:
@@ -160,11 +161,6 @@ def labelled_notes(notes: Sequence[str], warnings: Sequence[str]) -> tuple[str, 
 def _hopeless_warning(shops: Sequence[Shop]) -> Iterator[str]:
     if 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
         yield "Most orders would be late even in an empty shop. Check the units and time 0."
-
-
-def _printable(text: str) -> str:
-    """Escape control characters, which a terminal would obey."""
-    return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
 
 
 def _describe_size(shops: Sequence[Shop]) -> str:

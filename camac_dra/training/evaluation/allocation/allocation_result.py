@@ -75,6 +75,11 @@ class Comparison(ComparisonResult):
     problem_caveats: Sequence[str] = field(default=(), kw_only=True)  # settings that limit the verdict
 
     @property
+    def subject(self) -> Row:
+        """The row of the evaluated policy."""
+        return next(iter(self.rows.values()))
+
+    @property
     def simple_rule(self) -> Row | None:
         """The row of the `best_simple_rule` among the baselines, or None if there are no baselines."""
         _, *others = self.rows.values()
@@ -84,13 +89,13 @@ class Comparison(ComparisonResult):
     @property
     def score_metric(self) -> ScoreMetric | None:
         """The metric that decides in place of the objective, if any. The optimum says nothing about it."""
-        metric = next(iter(self.rows.values())).score_metric
+        metric = self.subject.score_metric
         return None if metric == EFFICIENCY else metric
 
     @property
     def has_shares(self) -> bool:
         """Whether results are shown as shares of the optimum, which must be known and positive for that."""
-        return _shown_share(next(iter(self.rows.values()))) is not None
+        return _shown_share(self.subject) is not None
 
     @property
     def has_intervals(self) -> bool:
@@ -102,7 +107,7 @@ class Comparison(ComparisonResult):
         """The verdict against the best simple rule and the untrained agents; None without baselines."""
         if (verdict := self._decide()) is None:
             return None
-        can_deploy = self.deploys_rival and is_trained(next(iter(self.rows.values())))
+        can_deploy = self.deploys_rival and is_trained(self.subject)
         return replace(self._qualified(verdict), run=self.run if can_deploy else None)
 
     def _qualified(self, verdict: Verdict) -> Verdict:
@@ -122,7 +127,7 @@ class Comparison(ComparisonResult):
 
     def data_caveats(self) -> list[str]:
         """Return the sentences on test data that were cut off, replayed or trained on, and on settings."""
-        caveats = list(self.audit.caveats(trained=is_trained(next(iter(self.rows.values())))))
+        caveats = list(self.audit.caveats(trained=is_trained(self.subject)))
         if shares := self._cut_off_shares:
             affected = "every policy" if len(shares) == len(self.rows) else ", ".join(shares)
             caveats.append(
@@ -147,23 +152,21 @@ class Comparison(ComparisonResult):
 
     def _leads(self, rival: Row) -> np.ndarray:
         """Return the evaluated policy's lead in each distinct episode, in the deciding metric's unit."""
-        first = next(iter(self.rows.values()))
-        return np.subtract(first.scores, rival.scores) / first.score_metric.scale
+        return np.subtract(self.subject.scores, rival.scores) / self.subject.score_metric.scale
 
     def _against(self, rival: Row) -> Verdict:
-        first = next(iter(self.rows.values()))
         leads = self._leads(rival)
         if metric := self.score_metric:
-            return replace(Verdict.of(first.name, rival.name, leads), unit=f"in {metric.key}")
+            return replace(Verdict.of(self.subject.name, rival.name, leads), unit=f"in {metric.key}")
         optimum = 0.0 if self.reference.optimum is None else float(self.reference.optimum.mean())
-        return Verdict.of(first.name, rival.name, leads, optimum=optimum)
+        return Verdict.of(self.subject.name, rival.name, leads, optimum=optimum)
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` section of ``metrics.json``.
 
         The section includes the evaluated policy's result as a fraction of the optimum.
         """
-        first = next(iter(self.rows.values()))
+        first = self.subject
         return {
             **{name: first.measures[name] for name in ("avg_reward", "std_reward", "success_rate")},
             "share_of_oracle": first.share_of_oracle,
@@ -202,7 +205,7 @@ class Comparison(ComparisonResult):
         By default, the last columns show general queue metrics, such as the shares of work served and lost.
         If the scenario defines its own metrics, those are shown instead.
         """
-        first = next(iter(self.rows.values()))
+        first = self.subject
         objective = "of optimum" + " [95 %]" * self.has_intervals if self.has_shares else "earned"
         headings = ["policy", "decides", self.score_metric.label if self.score_metric else objective]
         if first.figures:
@@ -322,7 +325,7 @@ def notes(comparison: Comparison) -> str:
     definitions = [_OPTIMUM_NOTE] if metric is None and comparison.reference.optimum is not None else []
     if comparison.has_intervals:
         definitions.append(_INTERVAL_NOTE)
-    if not next(iter(comparison.rows.values())).figures:
+    if not comparison.subject.figures:
         definitions.append(COLUMN_NOTES)
     lines = [" ".join(definitions), *lines] if definitions else lines
     return "\n".join([*lines, *remarks(comparison)])
@@ -360,7 +363,7 @@ def describe_optimum(reference: Reference) -> str:
 
 def answer(comparison: Comparison) -> str:
     """Return the evaluated policy's result, its rival's result and the verdict."""
-    row = next(iter(comparison.rows.values()))
+    row = comparison.subject
     subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
     result = f"{subject} {_describe_result(row)}" + " of the best possible result" * comparison.has_shares
     if comparison.verdict is None:
@@ -373,7 +376,7 @@ def answer(comparison: Comparison) -> str:
 
 def advice(comparison: Comparison) -> list[str]:
     """Return advice for the user if trained agents do not beat their rival."""
-    row = next(iter(comparison.rows.values()))
+    row = comparison.subject
     verdict = comparison.verdict
     if verdict is None or verdict.measured == "win" or verdict.beaten or not is_trained(row):
         return []

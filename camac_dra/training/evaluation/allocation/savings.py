@@ -110,9 +110,8 @@ class Saving:
 class Savings:
     """The savings of all compared policies, for a problem that has a price trace."""
 
-    rows: dict[
-        str, Saving
-    ]  # in order: baseline, untrained and frozen agents, rules, learning agents, optimum
+    # In order: baseline, untrained and frozen agents, rules, learning agents, optimum
+    rows: dict[str, Saving]
     subject: Saving  # the agents that keep learning, or else the evaluated policy
     period: str  # "week", "day" or "period"
     period_steps: int  # the last period may be shorter

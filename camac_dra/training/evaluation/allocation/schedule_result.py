@@ -49,7 +49,7 @@ class ScheduleComparison(Comparison):
     @property
     def gap_reference(self) -> str:
         """The makespans from which gaps are measured: ``best_known``, ``lower_bound`` or ``mixed``."""
-        known = [schedule.shop.best_known is not None for schedule in self.schedules[self._subject.name]]
+        known = [schedule.shop.best_known is not None for schedule in self.schedules[self.subject.name]]
         return "best_known" if all(known) else "mixed" if any(known) else "lower_bound"
 
     @property
@@ -71,12 +71,8 @@ class ScheduleComparison(Comparison):
         return [verdict for verdict in (self.verdict, self.planner_verdict) if verdict is not None]
 
     @property
-    def _subject(self) -> Row:
-        return next(iter(self.rows.values()))
-
-    @property
     def _gap_decides(self) -> bool:
-        return self._subject.score_metric.key == GAP.key
+        return self.subject.score_metric.key == GAP.key
 
     def _best_baseline(self, *, central: bool) -> Row | None:
         _, *others = self.rows.values()
@@ -87,14 +83,14 @@ class ScheduleComparison(Comparison):
         if not self._gap_decides:
             return replace(super()._against(rival), sample="shop")
         leads = self._leads(rival)
-        return Verdict.of(self._subject.name, rival.name, leads, "shop", optimum=1.0)
+        return Verdict.of(self.subject.name, rival.name, leads, "shop", optimum=1.0)
 
     def evaluation(self) -> dict[str, Any]:
         """Add the gap and the deciding metric to the ``evaluation`` section of ``metrics.json``."""
         return super().evaluation() | {
-            "gap": _gap(self._subject),
+            "gap": _gap(self.subject),
             "gap_reference": self.gap_reference,
-            self._subject.score_metric.key: self._subject.result,
+            self.subject.score_metric.key: self.subject.result,
         }
 
     def to_dict(self) -> dict[str, Any]:
@@ -106,7 +102,7 @@ class ScheduleComparison(Comparison):
                 "lower_bound": schedule.shop.lower_bound,
                 "makespans": {policy: each[index].makespan for policy, each in self.schedules.items()},
             }
-            for index, schedule in enumerate(self.schedules[self._subject.name])
+            for index, schedule in enumerate(self.schedules[self.subject.name])
         ]
         return super().to_dict() | {
             "gap_reference": self.gap_reference,
@@ -120,7 +116,7 @@ class ScheduleComparison(Comparison):
         rows = sorted(self.rows.values(), key=lambda row: row.score)
         columns = {"policy": [row.name for row in rows], "kind": [_kind(row) for row in rows]}
         columns |= self._result_columns(rows)
-        if "flow_time" in self._subject.figures:
+        if "flow_time" in self.subject.figures:
             columns["mean flow time"] = [format_time(row.measures["flow_time"]) for row in rows]
         return list(columns), [list(cells) for cells in zip(*columns.values(), strict=True)]
 
@@ -130,7 +126,7 @@ class ScheduleComparison(Comparison):
         makespans = {f"{mean}makespan": [format_time(row.measures["makespan"]) for row in rows]}
         if self._gap_decides:
             return {**makespans, _REFERENCES[self.gap_reference][0]: results}
-        return {mean + self._subject.score_metric.label: results, **makespans}
+        return {mean + self.subject.score_metric.label: results, **makespans}
 
     def caption(self) -> str:
         """Return the verdicts and their caveats."""
@@ -139,24 +135,24 @@ class ScheduleComparison(Comparison):
     def table(self) -> Table:
         """Return the comparison as a terminal table."""
         return make_result_table(
-            *self.cells(), self._subject.name, title=self._title(), caption=self.caption()
+            *self.cells(), self.subject.name, title=self._title(), caption=self.caption()
         )
 
     def chart(self) -> Gantt:
         """Return the first shop's Gantt chart, for the evaluated policy and its rivals."""
-        names = [self._subject.name, *(verdict.baseline for verdict in self.verdicts)]
+        names = [self.subject.name, *(verdict.baseline for verdict in self.verdicts)]
         return gantt_chart({name: self.schedules[name][0] for name in names})
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Rank the policies, and draw the first shop's schedules."""
-        rows = [self._subject, *(self.rows[verdict.baseline] for verdict in self.verdicts)]
-        first = self.schedules[self._subject.name][0]
+        rows = [self.subject, *(self.rows[verdict.baseline] for verdict in self.verdicts)]
+        first = self.schedules[self.subject.name][0]
         heading = f"The first shop, {first.shop.name}, {first.headline()}"
         finding = Finding(
             f"{title}: {self._title()}",
             [self._answer()],
             " ".join(verdict.text() for verdict in self.verdicts),
-            [*self._caveats(), *[SINGLE_RUN_NOTE] * is_trained(self._subject)],
+            [*self._caveats(), *[SINGLE_RUN_NOTE] * is_trained(self.subject)],
             [(_format_result(row), f"{row.name} ({_kind(row)})") for row in rows],
             [self._ranking(), PageSection(heading, gantt=self.chart())],
         )
@@ -170,11 +166,11 @@ class ScheduleComparison(Comparison):
             "Results by policy",
             headings,
             cells,
-            self._subject.name,
+            self.subject.name,
             descriptions | {"random": "random bids"},
-            [make_dot_entry(row.result, is_main_series=row is self._subject) for row in rows],
+            [make_dot_entry(row.result, is_main_series=row is self.subject) for row in rows],
         )
-        metric = self._subject.score_metric
+        metric = self.subject.score_metric
         meaning = f"{self.glossary} {describe_ranking(metric)}"
         best = ", ".join(row.name for row in rows if row.score == rows[-1].score)
         extreme = "smallest" if metric.mode == "min" else "largest"
@@ -187,14 +183,14 @@ class ScheduleComparison(Comparison):
             shops = f"The first {self.num_episodes} of {shops} (training.evaluation_episodes)"
         if self.is_history:
             shops = f"{self.num_episodes} sample{'s' * (self.num_episodes > 1)} of the history's later half"
-        return shops + ", not seen in training" * (is_trained(self._subject) and bool(self.audit.held_out))
+        return shops + ", not seen in training" * (is_trained(self.subject) and bool(self.audit.held_out))
 
     def _answer(self) -> str:
-        subject = "The trained agents end" if is_trained(self._subject) else f"{self._subject.name} ends"
+        subject = "The trained agents end" if is_trained(self.subject) else f"{self.subject.name} ends"
         if not self._gap_decides:
-            metric = "mean " * (self.num_episodes > 1) + self._subject.score_metric.label
-            return f"{subject} with a {metric} of {_format_result(self._subject)}."
-        gap = _gap(self._subject)
+            metric = "mean " * (self.num_episodes > 1) + self.subject.score_metric.label
+            return f"{subject} with a {metric} of {_format_result(self.subject)}."
+        gap = _gap(self.subject)
         side = "below" if round(gap, 4) < 0.0 else "above"
         reference = _REFERENCES[self.gap_reference][1] + " for the planned times" * bool(self.sigma)
         answer = f"{subject} {100.0 * abs(gap):.1f} % {side} {reference}."

@@ -80,9 +80,10 @@ def write_schedules(path: StrPath, schedules: Mapping[str, Sequence[Schedule]], 
             writer.writerows(_rows(policy, schedule))
     table = text.getvalue().encode(errors="replace")  # a shop may be named after an undecodable file name
     picture = chart.svg().encode()
+    chart_path = Path(path).with_suffix(".svg")
     atomic_write_bytes(path, table)
-    atomic_write_bytes(_chart_path(path), picture)
-    return _chart_path(path)
+    atomic_write_bytes(chart_path, picture)
+    return chart_path
 
 
 def _rows(policy: str, schedule: Schedule) -> Iterator[dict[str, str | float]]:
@@ -93,10 +94,6 @@ def _rows(policy: str, schedule: Schedule) -> Iterator[dict[str, str | float]]:
         names = map(escape_csv_cell, (policy, shop.name, order, steps[option], machine))
         numbers = (int(time) if time.is_integer() else time for time in times)
         yield dict(zip(_COLUMNS, (*names, *numbers), strict=True))
-
-
-def _chart_path(path: StrPath) -> Path:
-    return Path(path).with_suffix(".svg")
 
 
 def _check_writable(path: Path) -> None:

@@ -51,7 +51,7 @@ class TardinessComparison(ScheduleComparison):
         """Let no lead count as a win if nearly every order is on time under the best rule."""
         sample = "sample" if self.is_history else "shop"
         verdict = TardinessVerdict.of(
-            self._subject.name, rival.name, self._leads(rival), sample, optimum=rival.result
+            self.subject.name, rival.name, self._leads(rival), sample, optimum=rival.result
         )
         verdict = replace(verdict, unit=f"% of {rival.name}'s tardiness" if rival.result else _ABSOLUTE)
         rule = self._best_baseline(central=False)
@@ -83,19 +83,19 @@ class TardinessComparison(ScheduleComparison):
         }
 
     def _answer(self) -> str:
-        on_time = f"{100.0 * self._share_on_time(self._subject):.1f} % of the orders on time"
-        tardiness = format_time(self._subject.result) + " per shop" * (self.num_episodes > 1)
-        subject = "The trained agents have" if is_trained(self._subject) else f"{self._subject.name} has"
+        on_time = f"{100.0 * self._share_on_time(self.subject):.1f} % of the orders on time"
+        tardiness = format_time(self.subject.result) + " per shop" * (self.num_episodes > 1)
+        subject = "The trained agents have" if is_trained(self.subject) else f"{self.subject.name} has"
         return f"{subject} {on_time}, and a weighted tardiness of {tardiness}."
 
     def _caveats(self) -> Iterator[str]:
         if self.is_history:
             yield self._describe_real_orders()
         rule = self._best_baseline(central=False)
-        if rule is not None and self._share_on_time(rule) > self._share_on_time(self._subject):
+        if rule is not None and self._share_on_time(rule) > self._share_on_time(self.subject):
             yield f"More orders are on time under {rule.name}; the verdict counts only tardiness."
         if (before := self.rows.get(PRETRAINED)) is not None and before.result:
-            change = 100.0 * (self._subject.result / before.result - 1.0)
+            change = 100.0 * (self.subject.result / before.result - 1.0)
             yield f"Adapting changed their tardiness by {change:+z.1f} % against {PRETRAINED}."
         if self.planner_verdict is not None and self.planner_verdict.measured == "loss" and not self.sigma:
             yield (
@@ -106,7 +106,7 @@ class TardinessComparison(ScheduleComparison):
 
     def _describe_real_orders(self) -> str:
         """Give the results on the first sample, which is complete and the one that a deployment plays."""
-        names = [self._subject.name, *(verdict.baseline for verdict in self.verdicts)]
+        names = [self.subject.name, *(verdict.baseline for verdict in self.verdicts)]
         first = [self.schedules[name][0] for name in names]
         results = ", ".join(
             f"{name} {format_time(each.weighted_tardiness)}" for name, each in zip(names, first, strict=True)

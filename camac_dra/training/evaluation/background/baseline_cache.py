@@ -29,6 +29,7 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.shop import Schedule, Shop
 from camac_dra.utils.timeline import Calendar, Timeline
 from camac_dra.utils.upload.local_files import local_copy
+from camac_dra.utils.upload.manifest import file_digest
 
 FOLDER_VARIABLE = "CAMAC_DRA_CACHE_DIR"  # an empty value disables the cache
 MAX_BYTES = 64 * 2**20  # beyond this total, the least recently used results are deleted
@@ -77,7 +78,7 @@ def problem_digest(config: Config) -> str | None:
     settings = config.model_dump(include={"environment", "coordination"})
     try:
         paths = [local_copy(os.path.expanduser(text)) for text in iter_strings(settings)]
-        data = [_file_digest(Path(path)) for path in paths if os.path.isfile(path)]
+        data = [file_digest(path) for path in paths if os.path.isfile(path)]
         return _digest([settings, data, config.training.evaluation_episodes, config.training.evaluation_seed])
     except OSError, TypeError, ValueError:  # the latter two: a setting is not plain data
         return None
@@ -135,11 +136,6 @@ def _digest(value: Any) -> str:
     return hashlib.sha256(json.dumps(value).encode()).hexdigest()
 
 
-def _file_digest(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
-
-
 def _code_digest() -> str | None:
     """Return a digest of this package's files and of the libraries' versions.
 
@@ -160,7 +156,7 @@ def _code_digest() -> str | None:
 def _package_contents(package: Path) -> tuple[list[Path], str]:
     """Return the files of a package, and a digest of their names and contents."""
     files = sorted(file for file in package.rglob("*") if "__pycache__" not in file.parts and file.is_file())
-    return files, _digest([(file.relative_to(package).as_posix(), _file_digest(file)) for file in files])
+    return files, _digest([(file.relative_to(package).as_posix(), file_digest(file)) for file in files])
 
 
 @cache
