@@ -2,6 +2,7 @@
 
 import time as _time
 from importlib import import_module as _import_module
+from typing import Any as _Any
 
 from camac_dra.migrations.stored_names import register_stored_names as _register_stored_names
 
@@ -14,7 +15,7 @@ _register_stored_names()
 __all__ = ["Run", "open_run", "train"]
 
 
-def __getattr__(name: str) -> object:
+def __getattr__(name: str) -> _Any:
     """Load the names of `camac_dra.api` on first use, since they import torch and Ray."""
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -29,7 +29,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.imports import check_not_importing
 from camac_dra.utils.reporting.progress import make_display, show
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import HAS_AGENTS, Config
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.report import Deployed
@@ -66,7 +66,7 @@ class Run:
         The columns are the keys of the rows in ``comparison.json``, joined by dots. ``overrides`` change the
         test, as ``{"training.evaluation_episodes": 100}`` does.
         """
-        config = self._config_with(overrides)
+        _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
         policy = load_policy_for(self.checkpoint, config.environment.held_out(), trust=config)
         display = make_display(quiet=self.quiet)
         result = run_evaluation(policy, config, select_heuristics(config), self.folder, display)
@@ -90,21 +90,14 @@ class Run:
         """
         from camac_dra.deployment.agents import deploy_agent  # loads Ray
 
-        config = self._config_with(overrides)
-        with (
-            timestamped_folder(self.checkpoint, "deployed")
-            if log_dir is None
-            else nullcontext(log_dir) as log
-        ):
+        with HAS_AGENTS.set(agent is not None):
+            _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
+        folder = timestamped_folder(self.checkpoint, "deployed") if log_dir is None else nullcontext(log_dir)
+        with folder as log:
             deployed = deploy_agent(agent, self.checkpoint, config=config, log_dir=log, **options)
         if not self.quiet:
             print(f"{deployed.text()}\nLog:         {log}")
         return deployed
-
-    def _config_with(self, overrides: Mapping[str, Any] | None) -> Config:
-        settings = dict(overrides or {})
-        _, config = checkpoint_and_config(self.checkpoint, self.config, settings, trust=True)
-        return with_data_sizes(with_script_code(config), settings, trains=False, is_stored=True)
 
 
 def train(
@@ -143,10 +136,7 @@ def train(
     config = with_data_sizes(config, settings, trains=True)
     quiet_ray()
     options = SessionOptions(make_display(quiet=quiet), own_address(address))
-    with (
-        start_baselines(config, options.address),
-        Experiment.start(config, options) as experiment,
-    ):
+    with start_baselines(config, options.address), Experiment.start(config, options) as experiment:
         folder = experiment.run.path.absolute()
         options.display.say(f"Writing to {folder}")
         if experiment.train() is Status.INTERRUPTED:
@@ -171,8 +161,14 @@ def open_run(
         ConfigurationError: a setting is invalid, or names code of another script or notebook.
     """
     check_not_importing()
-    settings = dict(overrides or {})
-    checkpoint, config = checkpoint_and_config(path, None, settings, trust=trust)
-    config = with_data_sizes(with_script_code(config), settings, trains=False, is_stored=True)
-    checkpoint = checkpoint.absolute()
+    checkpoint, config = _agents_and_config(path, None, overrides, trust=trust)
     return Run(find_run_directory(checkpoint) or checkpoint, checkpoint, config, quiet)
+
+
+def _agents_and_config(
+    path: StrPath, source: Source, overrides: Mapping[str, Any] | None, *, trust: bool
+) -> tuple[Path, Config]:
+    settings = dict(overrides or {})
+    checkpoint, config = checkpoint_and_config(path, source, settings, trust=trust)
+    config = with_data_sizes(with_script_code(config), settings, trains=False, is_stored=True)
+    return checkpoint.absolute(), config

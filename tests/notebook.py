@@ -47,6 +47,9 @@ def everyone(env, agent):
     return [other for other in env.agents if other != agent]
 
 
-class Contrary(Agent):
+class Careful(Agent):
+    """Corrects the trained policy, and does the opposite if it has no neighbour."""
+
     def act(self, observation):
-        return int(observation.argmin())
+        trained = super().act(observation)
+        return trained if bool(observation[trained]) == bool(self.neighbors) else 1 - trained

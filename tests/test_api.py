@@ -97,10 +97,11 @@ def test_run_of_a_notebook_opens_when_its_code_is_given_again(cell, train, capsy
     pd.testing.assert_frame_equal(camac_dra.open_run(run.folder, code).evaluate(), table)
 
 
-def test_run_keeps_its_code_when_the_notebook_rebinds_the_name(cell, train):
-    run = train(cell.Lamps, **{BASELINES: [cell.perfect]})
-    cell.Lamps = cell.perfect = None
-    assert run.evaluate().loc["perfect", RETURN] == 5
+def test_each_run_keeps_its_own_code_when_a_cell_is_edited(cell, train):
+    first = train(cell.Lamps, **{BASELINES: [cell.perfect]})
+    exec(CELL.replace("prize=1.0", "prize=2.0").replace('"b", "c"', '"b"'), vars(cell))
+    second = train(cell.Lamps, **{BASELINES: [cell.perfect]})
+    assert [run.evaluate().loc["perfect", "reward"] for run in (first, second)] == [15, 20]
 
 
 def test_local_network_and_lambda_reward_on_a_built_in_problem(tmp_path):
@@ -191,5 +192,17 @@ def test_code_of_a_notebook_reaches_workers_and_actors(trainer, cell, train):
     run = train(cell.Lamps, **talking, **{"training.num_workers": 1, "training.trainer": trainer})
     deployed = run.deploy(steps=6, agents_per_actor=3)
     assert deployed.summary.decisions == 6
-    assert deployed.summary.learned_messages is not None
     assert len(list(run.folder.glob("deployed_*/decisions.csv"))) == 1
+
+
+@pytest.mark.usefixtures("ray_cluster")
+def test_agent_of_a_notebook_acts_in_its_simulator(cell, train, tmp_path):
+    run = camac_dra.open_run(train(cell.Lamps).folder, trust=True, quiet=True)
+    nobody = {"environment.topology": lambda env, agent: []}
+    for overrides, reward in ((None, 15), (nobody, 0)):
+        deployed = run.deploy(
+            agent=cell.Careful, overrides=overrides, steps=5, log_dir=tmp_path / str(reward)
+        )
+        assert deployed.summary.reward == reward
+    assert (tmp_path / "15/decisions.csv").exists()
+    assert not list(run.folder.glob("deployed_*"))

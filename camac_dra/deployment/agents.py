@@ -59,7 +59,7 @@ def deploy_agent(
         raise ConfigurationError("agent: is required without a checkpoint, got None")
     address = own_address(address)
     folder = None
-    with HAS_AGENTS.set(True):
+    with HAS_AGENTS.set(agent is not None):
         if checkpoint is None:
             settings = build_config(config, overrides)
         else:

@@ -160,7 +160,12 @@ class ModelConfig(Section):
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Check that ``type`` and ``body`` are valid, and that ``num_heads`` divides the layer widths."""
-        if self.type not in (known := [*ALGORITHM_SPECS, *NETWORKS]) and not re.fullmatch(DOTTED, self.type):
+        if "<locals>" in self.type:
+            remedy = "Define it at the top level of a module or script, so that a checkpoint can refer to it"
+            yield "type", f"{self.type} is defined inside a function. {remedy}"
+        elif self.type not in (known := [*ALGORITHM_SPECS, *NETWORKS]) and not re.fullmatch(
+            DOTTED, self.type
+        ):
             expected = f"must be one of {', '.join(known)}, or the dotted path of a class"
             yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, known)}"
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
