@@ -6,6 +6,7 @@ import argparse
 import os
 import shutil
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,6 +17,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_directory
 from camac_dra.utils.job_paths import find_earlier_output, is_temporary, persistent_output_path, runs_folder
+from camac_dra.utils.machine import permanent_objects
 from camac_dra.utils.schema.base import BUILTIN
 
 if TYPE_CHECKING:
@@ -32,8 +34,9 @@ def prepare_session(*, quiet: bool) -> Display:
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # idle threads sleep instead of spinning
     if not quiet:
         sys.stderr.write(f"camac-dra {__version__}: loading torch\n")
-    from camac_dra.utils.cluster.ray_session import quiet_ray
-    from camac_dra.utils.reporting.progress import make_display
+    with permanent_objects() if "torch" not in sys.modules else nullcontext():
+        from camac_dra.utils.cluster.ray_session import quiet_ray
+        from camac_dra.utils.reporting.progress import make_display
 
     quiet_ray()
     return make_display(quiet=quiet)

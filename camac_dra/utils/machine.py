@@ -1,6 +1,7 @@
 """This machine's resources, and the provenance record of a run."""
 
 import ctypes
+import gc
 import importlib.metadata
 import math
 import os
@@ -10,7 +11,7 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from functools import cache
 from pathlib import Path, PurePosixPath
@@ -98,6 +99,19 @@ def keep_freed_memory() -> None:
         mallopt = ctypes.CDLL("libc.so.6").mallopt
         mallopt(MMAP_THRESHOLD, MAX_POOLED_BYTES)
         mallopt(TRIM_THRESHOLD, MAX_RETAINED_BYTES)
+
+
+@contextmanager
+def permanent_objects() -> Iterator[None]:
+    """Exempt all objects until the end of the block from garbage collection, such as those of imports."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        if was_enabled:
+            gc.enable()
 
 
 def release_freed_memory(steps: int) -> None:

@@ -105,4 +105,4 @@ def test_each_agent_keeps_its_own_action_bounds_even_if_they_differ_only_slightl
     own = [spaces.Box(0.0, high, (1,), np.float64) for high in (1e-9, 4e-9)]
     common = CommonSpaces(["a", "b"], [spaces.Discrete(2)] * 2, own)
     middle = (common.action.low + common.action.high) / 2
-    assert np.ravel(common.to_own(np.array([middle, middle]))).tolist() == [5e-10, 2e-9]
+    assert np.ravel(common.to_own(np.array([[middle, middle]]))).tolist() == [5e-10, 2e-9]

@@ -99,7 +99,7 @@ def test_actions_are_converted_to_the_space_of_each_agent(
     common = CommonSpaces(NAMES, [LINE] * 2, own)
     assert common.action == common_space
     actions = np.array(given, common_space.dtype)
-    got = common.to_own(actions)
+    (got,) = common.to_own(actions[None])
     for action, wanted, space in zip(got, expected, own, strict=True):
         assert space.contains(action)
         assert np.asarray(action).tolist() == wanted

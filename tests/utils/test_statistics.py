@@ -4,6 +4,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+import scipy.stats
 
 from camac_dra.utils.errors import StatisticsError
 from camac_dra.utils.reporting.statistics import (
@@ -94,3 +95,18 @@ def test_performance_profile_matches_known_values() -> None:
 def test_invalid_scores_are_rejected(scores: Any) -> None:
     with pytest.raises(StatisticsError, match=r"scores: .* finite .* \(runs,\) or \(runs, tasks\), got"):
         interval_of(scores)
+
+
+@pytest.mark.parametrize("shape", [(7,), (500,), (5, 3)])
+def test_intervals_are_those_of_scipy(shape):
+    scores = np.random.default_rng(1).normal(size=shape)
+    tasks = list(np.atleast_2d(scores.T))
+    expected = scipy.stats.bootstrap(
+        tasks,
+        lambda *parts, axis: np.concatenate(parts, axis=axis).mean(axis=axis),
+        n_resamples=10_000,
+        method="percentile",
+        rng=np.random.default_rng(0),
+    ).confidence_interval
+    interval = stratified_bootstrap_interval(scores, np.random.default_rng(0), statistic=np.mean)
+    assert (interval.low, interval.high) == pytest.approx(tuple(expected), abs=1e-12)

@@ -228,6 +228,9 @@ def fit_action(agent: Hashable, space: Any, action: Any, path: str = "") -> tupl
         ActionError: the action is not finite, has the wrong size or entries, is an invalid discrete action,
             or has shares that do not sum to 1.
     """
+    is_index = type(action) in (int, np.int64) and isinstance(space, spaces.Discrete)  # the usual case
+    if is_index and 0 <= int(action) - int(space.start) < int(space.n):
+        return int(action), False
     if isinstance(space, CONTAINERS) and _has_entries(space, action):
         parts = {
             key: fit_action(agent, part, action[key], f"{path}[{key!r}]") for key, part in entries(space)

@@ -163,6 +163,9 @@ class ThirdPartyEnvironment(ABC):
         if submitted.shape != expected:
             raise ActionError(f"actions must have the shape {expected}, got {submitted.shape}")
         low, high = action_bounds(space)
+        is_index = submitted.dtype == space.dtype and isinstance(space, spaces.Discrete)  # the usual case
+        if is_index and low <= submitted.min() and submitted.max() <= high:
+            return submitted * self._present
         present_mask = self._present.reshape(*self._present.shape, *[1] * (submitted.ndim - 2))
         numbers = np.where(present_mask, submitted, np.minimum(np.maximum(0, low), high))
         is_real = isinstance(space, spaces.Box | MixedSpace)

@@ -188,15 +188,12 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         for env_index, history in enumerate(self._action_history):
             if self.copies[env_index].present:
                 history.append(actions[env_index])
-        converted = {
-            name: self.spaces.own_batch(index, actions[:, index]) for name, index in self._index.items()
-        }
-        return self._advance(
-            [
-                {name: converted[name][env_index] for name in checked_env.present}
-                for env_index, checked_env in enumerate(self.copies)
-            ]
-        )
+        converted = self.spaces.to_own(actions)
+        return self._advance(list(map(self._of_present, self.copies, converted, strict=True)))
+
+    def _of_present(self, copy: AnyInstance, actions: Sequence[Any]) -> dict[Hashable, Any]:
+        """Return the actions of an instance's present agents by name, given those of all agents."""
+        return {name: actions[self._index[name]] for name in copy.present}
 
     def defer_resets(self) -> None:
         """Leave finished instances in their final state until `restart`."""
@@ -418,8 +415,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             if not present:  # a diverging replay may end early
                 return
             self._action_history[env_index].append(actions.copy())
-            converted = self.spaces.to_own(actions)
-            self.copies[env_index].call("step", {name: converted[self._index[name]] for name in present})
+            (converted,) = self.spaces.to_own(actions[None])
+            self.copies[env_index].call("step", self._of_present(self.copies[env_index], converted))
             self._record_step(env_index, present)
             self.copies[env_index].check_finite()
 

@@ -46,7 +46,10 @@ class InfoMetrics:
         self._reductions = list(reductions.values())
         self._sources = [*agents, COMMON]
         self._positions = {name: position for position, name in enumerate(self._sources)}
-        self._accumulates = np.repeat([how != "last" for how in self._reductions], len(self._sources))
+        self._rows = [  # each key, its start among the `_cells`, and whether its values add up
+            (key, index * len(self._sources), how != "last")
+            for index, (key, how) in enumerate(reductions.items())
+        ]
         self._totals = np.zeros((num_envs, len(reductions), len(self._sources)))
         self._counts = np.zeros(self._totals.shape, int)
         self.seen: set[Hashable] = set()
@@ -72,21 +75,17 @@ class InfoMetrics:
 
     def _add_step(self, envs: int | slice, infos: Mapping[Hashable, Any]) -> None:
         shape = self._totals[envs].shape[:-2]
-        cells, values = [], []  # positions in the flattened (K, N + 1) totals, and the values there
+        totals, counts = _cells(self._totals[envs], shape), _cells(self._counts[envs], shape)
+        plain = () if shape else _PLAIN_NUMBERS
         for source, info in self._by_source(infos).items():
             self.seen.update(info)
-            for index, key in enumerate(self.keys):
+            for key, start, accumulates in self._rows:
                 if key in info:
-                    value = info[key]
-                    is_plain = not shape and type(value) in _PLAIN_NUMBERS and abs(value) < FLOAT32_MAX
-                    values.append(value if is_plain else self._to_number(key, source, value, shape))
-                    cells.append(index * len(self._sources) + source)
-        if cells:
-            where = np.array(cells)
-            totals, counts = (array[envs].reshape(*shape, -1).T for array in (self._totals, self._counts))
-            totals[where[~self._accumulates[where]]] = 0.0
-            totals[where] += np.array(values, float)
-            counts[where] += 1
+                    value, cell = info[key], start + source
+                    is_plain = type(value) in plain and (type(value) is not int or abs(value) < FLOAT32_MAX)
+                    value = float(value) if is_plain else self._to_number(key, source, value, shape)
+                    totals[cell] = totals[cell] + value if accumulates else value
+                    counts[cell] += 1
 
     def _by_source(self, infos: Mapping[Hashable, Any]) -> dict[int, Mapping[Hashable, Any]]:
         """Return the agents' infos and the common values, by their position in the sources."""
@@ -151,11 +150,16 @@ class InfoMetrics:
             if self.required:
                 raise ConfigurationError(f"{rule}, got {describe_value(value)}")
             return np.full(shape, np.nan)  # which `finish` reports
-        return array.reshape(shape)
+        return array.reshape(shape).astype(float)
 
     def _describe(self, key: str, source: int) -> str:
         name = self._sources[source]
         return f"{key!r} in the infos" + ("" if name == COMMON else f" of {name!r}")
+
+
+def _cells(array: np.ndarray, shape: tuple[int, ...]) -> Any:
+    """Return a view of (*shape, K, N + 1) as (K * (N + 1), *shape); a faster memoryview without a batch."""
+    return array.reshape(*shape, -1).T if shape else array.ravel().data
 
 
 def describe_keys(keys: Collection[Hashable]) -> str:

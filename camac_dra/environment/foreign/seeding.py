@@ -9,7 +9,6 @@ from contextlib import contextmanager
 from functools import partial
 from types import FunctionType, ModuleType
 from typing import Any
-from unittest.mock import patch
 
 import numpy as np
 from numpy.random import bit_generator
@@ -73,11 +72,15 @@ def seeded_process(seed: int, step: int, shared: Iterable[Any] = ()) -> Iterator
         python_seed(self, source.getrandbits(64) if a is None else a, version)
 
     # NumPy's SeedSequence(None) calls its module's ``randbits``, which a later NumPy may not have.
-    with (
-        patch.object(bit_generator, "randbits", source.getrandbits, create=True),
-        patch.object(random.Random, "seed", seed_from_source),
-    ):
+    numpy_names = vars(bit_generator)
+    numpy_entropy = numpy_names.get("randbits")
+    numpy_names["randbits"] = source.getrandbits
+    random.Random.seed = seed_from_source  # type: ignore[assignment,method-assign]
+    try:
         yield
+    finally:
+        numpy_names["randbits"] = numpy_entropy
+        random.Random.seed = python_seed  # type: ignore[method-assign]
 
 
 def _reseed(generators: Iterable[Any], source: random.Random) -> None:

@@ -5,6 +5,7 @@ Deep Reinforcement Learning", 2020.
 """
 
 from collections.abc import Hashable, Sequence
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -175,9 +176,18 @@ class CommonSpaces:
             return from_flat(self.own_actions[index], len(choices(self.action)), actions)
         return to_space(self.own_actions[index], self.action, actions, unit_scale=self._unit_scale)
 
-    def to_own(self, actions: np.ndarray) -> list[Any]:
-        """Convert each agent's action (N, ...) from the common space to that agent's own space."""
-        return [self.own_action(index, action) for index, action in enumerate(actions)]
+    def to_own(self, actions: np.ndarray) -> list[Sequence[Any]]:
+        """Convert valid actions (B, N, ...) from the common space to each agent's own space."""
+        if self._keeps_actions:
+            return actions.tolist()
+        by_agent = (self.own_batch(index, actions[:, index]) for index in range(len(self.names)))
+        return list(zip(*by_agent, strict=True))
+
+    @cached_property
+    def _keeps_actions(self) -> bool:
+        return isinstance(self.action, spaces.Discrete) and all(
+            own == self.action for own in self.own_actions
+        )
 
     # Observations
 

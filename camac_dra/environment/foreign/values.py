@@ -35,7 +35,9 @@ def copy_data(value: Any) -> Any:
         return value.copy()
     if isinstance(value, dict):
         result = copy.copy(value)
-        result.update((key, copy_data(item)) for key, item in value.items())
+        for key, item in value.items():
+            if not isinstance(item, (float, int, str)):
+                result[key] = copy_data(item)
         return result
     if type(value) in (list, tuple):
         return type(value)(map(copy_data, value))

@@ -163,10 +163,10 @@ def attend_once(
     projected = key.weight.unflatten(0, (heads, -1)).mT @ by_head  # (heads, C, B)
     offset = key.bias.view(heads, 1, -1) @ by_head  # it cancels, but parallel learners need every gradient
     columns = entities.permute(1, 2, 0).contiguous()  # (E, C, B)
-    visible = mask.t().contiguous()  # (E, B)
+    visible = mask.t().contiguous().to(query.dtype)  # (E, B); operations on booleans are not vectorised
     logits = (projected[:, None] * columns).sum(2) + offset  # (heads, E, B)
-    weights = logits.masked_fill(~visible, MASKED_LOGIT).softmax(1) * visible
+    weights = torch.addcmul((1.0 - visible) * MASKED_LOGIT, logits, visible).softmax(1) * visible
     mean = (weights[:, :, None] * columns).sum(1)  # (heads, C, B)
     context = (value.weight.unflatten(0, (heads, -1)) @ mean).flatten(0, 1)
-    context = context + value.bias[:, None] * visible.any(0)
+    context = context + value.bias[:, None] * mask.any(1)
     return context.t()[:, None], weights.permute(2, 0, 1)[:, :, None]

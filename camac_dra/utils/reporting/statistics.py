@@ -132,18 +132,14 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
 
     The interval has zero width if any task has only one run.
     """
-    from scipy.stats import bootstrap
-
     estimate = float(statistic(*tasks, axis=-1))
     if min(map(len, tasks)) == 1:
         return Interval(estimate, estimate, estimate)
-    bounds = bootstrap(
-        tasks,
-        statistic,
-        n_resamples=RESAMPLES,
-        batch=max(1, CHUNK_VALUES // sum(map(len, tasks))),
-        confidence_level=LEVEL,
-        method="percentile",
-        rng=rng,
-    ).confidence_interval
-    return Interval(estimate, float(bounds.low), float(bounds.high))
+    batch = max(1, CHUNK_VALUES // sum(map(len, tasks)))
+    estimates = []
+    for done in range(0, RESAMPLES, batch):  # as scipy.stats.bootstrap does, which takes a second to load
+        count = min(batch, RESAMPLES - done)
+        resampled = (task[rng.integers(len(task), size=(count, len(task)))] for task in tasks)
+        estimates.append(statistic(*resampled, axis=-1))
+    low, high = np.quantile(np.concatenate(estimates), [(1.0 - LEVEL) / 2, (1.0 + LEVEL) / 2]).tolist()
+    return Interval(estimate, low, high)
