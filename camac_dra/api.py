@@ -108,7 +108,7 @@ def train(
     address: str | None = None,
     quiet: bool = False,
 ) -> Run:
-    """Train agents, compare them with their baselines, and write the run folder, as ``train`` does.
+    """Train agents, print their comparison with the baselines, and write the run folder, as ``train`` does.
 
     Args:
         problem: a simulator's class or factory; or a configuration: a file, a built-in name, a dict or a
@@ -141,7 +141,9 @@ def train(
         options.display.say(f"Writing to {folder}")
         if experiment.train() is Status.INTERRUPTED:
             raise KeyboardInterrupt(f"stopped with a checkpoint in {folder}")
-        experiment.compare(options.display)
+        comparison = experiment.compare(options.display)
+        if not quiet:
+            show(comparison.table())
         return Run(folder, experiment.best_checkpoint().absolute(), experiment.config, quiet)
 
 

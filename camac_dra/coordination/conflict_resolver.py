@@ -126,9 +126,10 @@ class ConflictResolver(Resolver):
             AllocationError: an agent claims a resource twice, or an amount or weight is out of range.
             ResourceError: ``capacity`` is a mapping with no entry for one of the resources.
         """
-        claims = _parse_claims(conflicts)
-        resources = dict.fromkeys(claim[1] for claim in claims)
-        return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
+        by_resource: dict[str, list[Conflict]] = {}
+        for claim in _parse_claims(conflicts):
+            by_resource.setdefault(claim[1], []).append(claim)
+        return {name: self.resolve(claims) for name, claims in by_resource.items()}
 
     def capacity_for(self, conflicts: Sequence[Conflict]) -> float:
         """Return the capacity that these claims on one resource compete for.

@@ -32,7 +32,7 @@ from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
-from camac_dra.rllib.third_party import graph_problem, is_vectorized
+from camac_dra.rllib.third_party import is_vectorized, script_problem
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.cluster.ray_settings import ensure_ray
@@ -50,6 +50,7 @@ class _Arrays(AlgorithmConfig):
 
     algorithm: ClassVar[type]  # must have this class as its default configuration, which Tune starts from
     topology_settings: Mapping[str, Any] = MappingProxyType({})  # a stored configuration may have none
+    claim_settings: Mapping[str, Any] = MappingProxyType({})
 
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class or self.algorithm)
@@ -57,6 +58,7 @@ class _Arrays(AlgorithmConfig):
         self.add_default_connectors_to_learner_pipeline = False
         self.disable_env_checking = True  # the check expects a dict-based environment
         self.topology_settings = {}
+        self.claim_settings = {}
 
     def topology(
         self,
@@ -82,8 +84,34 @@ class _Arrays(AlgorithmConfig):
             "message_loss": message_loss,
             "message_delay": message_delay,
         }
-        graph_problem(settings)
+        script_problem(settings)
         self.topology_settings = settings
+        return self
+
+    def claims(
+        self,
+        claims: str | Callable[..., Any],
+        *,
+        yield_action: Any = None,
+        resource_limits: dict[str, float] | None = None,
+        weights: list[float] | dict[str, float] | None = None,
+    ) -> Self:
+        """Settle the conflicts between the actions in your own environment.
+
+        The arguments are the ``environment`` settings of those names. ``claims`` may also be the function
+        ``(env, agent, action)`` itself. The callback `ConflictResolution` sets the resolver.
+
+        Raises:
+            ConfigurationError: a setting is invalid.
+        """
+        settings = {
+            "claims": portable_path(claims) if callable(claims) else claims,
+            "yield_action": yield_action,
+            "resource_limits": resource_limits or None,
+            "weights": weights,
+        }
+        script_problem(settings)
+        self.claim_settings = settings
         return self
 
     def multi_agent(self, **settings: Any) -> Self:
@@ -138,6 +166,8 @@ class _Arrays(AlgorithmConfig):
         yield from unsupported_settings(self)
         if self.topology_settings and is_vectorized(self.env):
             yield "topology: is for your own MultiAgentEnv. For a built-in problem, set it in env_config"
+        if self.claim_settings and is_vectorized(self.env):
+            yield "claims: is for your own environment. A built-in problem's actions are requests already"
         if self.topology_settings and is_fully_connected(self.rl_module_spec):
             yield "topology: needs network_spec with the type attention, gnn, communication or your own class"
         runner = self.env_runner_cls

@@ -9,6 +9,7 @@ import numpy as np
 from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
+from camac_dra.environment.foreign.conflicts import ClaimRules, conflict_summary
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.env_runner import ArrayEnv
 from camac_dra.training.metrics import CONFLICTS
@@ -32,6 +33,7 @@ class ConflictResolution(RLlibCallback):
     - ``fairness``: Jain's index of the service that the agents received.
     - ``gave_way``: for each agent, the fraction of the requested amount that was not granted.
 
+    In your own environment, docs/conflicts.md defines them, and `PPOArrays.claims` is required.
     Tune and the ``train`` command also write these metrics to TensorBoard.
     """
 
@@ -50,10 +52,9 @@ class ConflictResolution(RLlibCallback):
 
     def on_environment_created(self, *, env: Any, env_runner: Any = None, **kwargs: Any) -> None:
         """Install the conflict resolution strategy in every environment."""
+        cores = [env.core] if isinstance(env, ArrayEnv) else [each.unwrapped for each in env.envs]
         try:
-            for core in dict.fromkeys(
-                getattr(sub_env.unwrapped, "core", sub_env.unwrapped) for sub_env in env.envs
-            ):
+            for core in dict.fromkeys(getattr(core, "core", core) for core in cores):
                 self._install(core)
         except ConfigurationError as error:
             if not getattr(env_runner, "worker_index", 0):
@@ -62,12 +63,17 @@ class ConflictResolution(RLlibCallback):
             env_runner.resolver_error = error
 
     def _install(self, core: Any) -> None:
-        if not isinstance(core, VectorEnvironment):
+        rules = getattr(core, "rules", None)
+        if not isinstance(core, VectorEnvironment) and not isinstance(rules, ClaimRules):
             raise ConfigurationError(
-                "callbacks: ConflictResolution requires the built-in allocation environment "
-                f"(RLlibEnvironment), got {type(core).__name__}"
+                "callbacks: ConflictResolution needs to know what an action claims. With your own "
+                "environment, use a configuration with arrays, such as PPOArrays, and call its claims()"
             )
-        if self.strategy is not None:
+        if self.strategy is None:
+            return
+        if isinstance(rules, ClaimRules):
+            rules.mechanism = self.strategy
+        else:
             core.set_mechanism(self.strategy)
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
@@ -85,6 +91,10 @@ class ConflictResolution(RLlibCallback):
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
         """Log the conflict metrics of the recent episodes."""
+        if isinstance(env, ArrayEnv) and not isinstance(env.core, VectorEnvironment):
+            summary = conflict_summary(env.stand_ins[env_index].episode_measures)
+            metrics_logger.log_dict(summary, key=CONFLICTS, reduce="mean", window=_WINDOW)
+            return
         finished_env = env.envs[env_index].unwrapped
         metrics = finished_env.episode_measures
         self._recent_conflicts.append(

@@ -68,10 +68,10 @@ class ArrayEnv:
 
     Attributes:
         core: the wrapped vector environment.
-        envs: for callbacks, the instances of a user's ``MultiAgentEnv``, or else a stand-in per environment
-            with three attributes. ``core`` is the wrapped vector environment. ``episode_measures`` holds the
-            metrics of the last finished episode. ``gave_way`` (N,) is the fraction of each agent's requests
-            denied in that episode.
+        envs: for callbacks, the instances of a user's ``MultiAgentEnv``, or else the ``stand_ins``.
+        stand_ins: one per environment, with three attributes. ``core`` is the wrapped vector environment.
+            ``episode_measures`` holds the metrics of the last finished episode. ``gave_way`` (N,) is the
+            fraction of each agent's requests denied in that episode.
         agents: (N,) the ids as ``policy_mapping_fn`` expects them; they need not be strings.
         failed: whether the latest reset or step raised an exception.
     """
@@ -87,10 +87,10 @@ class ArrayEnv:
         self.close = core.close
         self.failed = False
         self.agents: Sequence[Hashable] = core.agent_ids if vectorized else core.spaces.names
-        self._stand_ins = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
-        for stand_in in self._stand_ins:
+        self.stand_ins = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
+        for stand_in in self.stand_ins:
             stand_in.unwrapped = stand_in
-        envs = self._stand_ins if vectorized else core.envs
+        envs = self.stand_ins if vectorized else core.envs
         self.envs = [env.env if isinstance(env, GymnasiumEnvironment) else env for env in envs]
         self._restart = None if vectorized else core.restart
         if not vectorized:
@@ -118,9 +118,9 @@ class ArrayEnv:
     def store_metrics(self, result: StepResult) -> None:
         """Show callbacks the metrics of the episodes that ``result`` ended."""
         for index, env_index in enumerate(np.flatnonzero(result.done) if result.episodes else ()):
-            self._stand_ins[env_index].episode_measures = result.episodes[index]
+            self.stand_ins[env_index].episode_measures = result.episodes[index]
             if result.gave_way is not None:
-                self._stand_ins[env_index].gave_way = result.gave_way[index]
+                self.stand_ins[env_index].gave_way = result.gave_way[index]
 
     def restart(self, result: StepResult) -> None:
         """Reset a user's instances that ``result`` ended, which callbacks must see in their final state."""

@@ -127,6 +127,8 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         team = _with_policies(team, list(team.agent_ids))
     problem = environment.problem
     section = _third_party_section(algorithm) if problem is None else problem.model_dump(exclude_unset=True)
+    if environment.rules is not None:
+        section |= {**algorithm.config.claim_settings, "mechanism": environment.rules.mechanism}
     config = _make_checkpoint_config(section, first, scales=bool(connectors.scalers) or scales)
     if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
         config = config.with_value("training.seed", int(algorithm.config.seed))
@@ -143,7 +145,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     )
     write_checkpoint(path, checkpoint, replace=True)
     _warn_of_new_clipping(algorithm, first.action_space, path)
-    named = ("environment.factory", "environment.topology")
+    named = ("environment.factory", "environment.topology", "environment.claims")
     in_script = [setting for setting in named if (config.value_at(setting) or "").startswith(SCRIPT)]
     for setting in [*unimportable_functions(config), *in_script]:
         logger.warning("%s: %s", path, describe_unsaved_code(setting))

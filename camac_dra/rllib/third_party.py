@@ -10,6 +10,7 @@ from ray.rllib.utils.numpy import flatten_inputs_to_1d_tensor
 from ray.rllib.utils.spaces.space_utils import get_base_struct_from_space
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
+from camac_dra.environment.foreign.conflicts import ClaimRules
 from camac_dra.environment.foreign.env_context import CONFIG, is_multi_agent_class
 from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
 from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
@@ -50,18 +51,19 @@ def factory_of(config: Any) -> ForeignFactory:
     )
 
 
-def graph_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
-    """Validate the ``topology_settings`` of a configuration with arrays, or raise `ConfigurationError`."""
+def script_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
+    """Validate ``topology_settings`` or ``claim_settings``, or raise `ConfigurationError`."""
     section = {"factory": f"{SCRIPT}env", "max_episode_length": MIN_EPISODE_LIMIT, **settings}
     return build_config({"environment": section, "model": {"type": "attention"}}).environment
 
 
 def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvironment | TrainingView:
     """Return the instances of a configuration's ``MultiAgentEnv``, with neighbours if it has a topology."""
-    factory = factory_of(config)
+    rules = ClaimRules.of(script_problem(config.claim_settings)) if config.claim_settings else None
+    factory = replace(factory_of(config), rules=rules)
     if not (settings := config.topology_settings):
         return factory(num_envs, seed)
-    problem = graph_problem(settings)
+    problem = script_problem(settings)
     if problem.has_moving_neighbours:
         factory = replace(factory, topology=settings["topology"], max_neighbors=problem.max_neighbors)
     env = factory(num_envs, seed)

@@ -300,6 +300,14 @@ def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, f
     return {name: float(np.mean(column)) for name, column in columns.items()}
 
 
+def pop_by_agent(episodes: Sequence[dict[str, float]], prefix: str) -> Row:
+    """Remove the metrics whose names are ``prefix`` and an agent's id, and return their means by id."""
+    return mean_episode_metrics(
+        {key.removeprefix(prefix): episode.pop(key) for key in list(episode) if key.startswith(prefix)}
+        for episode in episodes
+    )
+
+
 def iteration_row(
     result: Mapping[str, Any], counters: Mapping[str, int], episodes: Sequence[Mapping[str, float]]
 ) -> Row:

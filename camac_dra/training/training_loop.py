@@ -9,6 +9,7 @@ from enum import Enum
 from functools import cached_property
 from typing import Any
 
+from camac_dra.environment.foreign.conflicts import GAVE_WAY
 from camac_dra.environment.foreign.training_view import MASKED
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint
@@ -37,6 +38,7 @@ from camac_dra.training.metrics import (
     conflict_scalars,
     iteration_row,
     policy_breakdown,
+    pop_by_agent,
 )
 from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.training.rescoring import rescore_checkpoints
@@ -399,10 +401,8 @@ class TrainingLoop:
         if counters["iterations"] == before["iterations"]:
             time.sleep(IDLE_SECONDS)
             return
-        for episode in episodes:
-            for key in [key for key in episode if key.startswith(MASKED)]:
-                self._masked_agents.add(key.removeprefix(MASKED))
-                del episode[key]
+        self._masked_agents.update(pop_by_agent(episodes, MASKED))
+        gave_way = pop_by_agent(episodes, f"{GAVE_WAY}/")
         if not before["episodes"]:
             with suppress(OutOfTimeError):
                 self.task.check_payoff(episodes)
@@ -424,6 +424,7 @@ class TrainingLoop:
             | ({} if score is None else {TRAINING_REWARD: score})
             | self.task.fixed_scalars
             | self._record_breakdown(result)
+            | breakdown_scalars("agent", self.algorithm.team.agent_ids, {GAVE_WAY: gave_way})
             | conflict_scalars(result, self._curves.shows),
             counters["env_steps"],
         )

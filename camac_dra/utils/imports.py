@@ -26,6 +26,7 @@ CODE_SETTINGS: dict[str, tuple[str, ...]] = {
     ),
     "environment.baselines": (),
     "environment.topology": (),
+    "environment.claims": (),
     "environment.reward_fn": (),
     "environment.mechanism": (),
     "coordination.conflict_resolver": (),

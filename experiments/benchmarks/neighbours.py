@@ -1,4 +1,4 @@
-"""Agents that talk in a user's simulator: the tables in docs/neighbours.md.
+"""Agents that talk in a user's simulator: the tables in docs/neighbours.md and docs/conflicts.md.
 
     python experiments/benchmarks/neighbours.py [--only junction] [--release FOLDER]
 
@@ -30,6 +30,7 @@ from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.environment.foreign.conflicts import Referee
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.third_party.foreign import load_baselines, run_baseline, run_policy
@@ -42,8 +43,11 @@ from camac_dra.utils.config.config_loader import build_config
 ROOT = Path(__file__).resolve().parents[2]
 JUNCTION = ROOT / "examples" / "junction.yaml"
 RADIO = ROOT / "experiments" / "simulators" / "radio.yaml"
+CROWD = "experiments.simulators.crowd.Crowd"
 LOSS = "environment.message_loss"
 CAREFUL = {LOSS: 0.1, "model.gamma": 0.88}
+CLAIMS = {"environment.claims": "examples.junction_team.claims", "environment.yield_action": 1}
+RESOLVED = CLAIMS | {"environment.mechanism": "first_come", "training.num_episodes": 2560}
 TEST_SEED = 2_000_000  # neither training nor validation plays these episodes
 COMMANDS: dict[str, tuple[Path, dict[str, Any]]] = {
     "own": (JUNCTION, {}),
@@ -51,8 +55,15 @@ COMMANDS: dict[str, tuple[Path, dict[str, Any]]] = {
     "silent": (JUNCTION, {"model.type": "actor_critic"}),
     "lossy": (JUNCTION, CAREFUL),
     "memory": (JUNCTION, CAREFUL | {"model.recurrent_size": 32}),
+    "resolved": (JUNCTION, RESOLVED),
+    "resolved_silent": (JUNCTION, RESOLVED | {"model.type": "actor_critic"}),
     "radio": (RADIO, {}),
     "radio_silent": (RADIO, {"model.type": "actor_critic"}),
+}
+SCALED_RESOLVERS = {
+    **{name: name for name in ("proportional", "first_come", "drf")},
+    "ConflictResolver": "experiments.simulators.crowd.FirstListed",
+    "function": "examples.resolver.smallest_first",
 }
 # The radio's first, untuned settings, with a fixed graph that earlier releases can read.
 UNTUNED = {
@@ -152,6 +163,25 @@ class Benchmark(Resumable):
             yield self.row(label, label)
             yield self.slowest(label)
         yield self.row("untrained", "lossy", "untrained")
+
+    def resolver(self) -> Iterator[str]:
+        """Train talking and silent cars that claim their cells."""
+        yield self.row("talking", "resolved")
+        yield self.row("no_messages", "resolved", "no_messages")
+        yield self.row("silent", "resolved_silent")
+        yield self.row("untrained", "resolved", "untrained")
+
+    def claims(self) -> Iterator[str]:
+        """Time the resolver in the junction's training, and on ten times as many agents."""
+        seconds = self.stored("claims_cost", partial(_training_seconds, 1 if self.quick else 8))
+        yield target(f"training with claims, {seconds}, ratio", seconds["with"] / seconds["without"], 1.25)
+        sizes = (10, 100) if self.quick else (100, 1000)
+        for name in SCALED_RESOLVERS:
+            small, large = (
+                self.stored(f"claims_{name}_{size}", partial(_settling_cost, name, size))["ms"]
+                for size in sizes
+            )
+            yield target(f"{name}, {small:.3g} and {large:.3g} ms, ratio", large / small, 12)
 
     def actors(self) -> Iterator[str]:
         """Deploy the first seed's lossy cars with an actor each, and let the bus lose the messages."""
@@ -256,9 +286,43 @@ def _over_episodes(values: list[float]) -> str:
     return f"{np.mean(values):.3f} ± {margin_of_error(np.array(values)) or 0.0:.3f}"
 
 
+def _training_seconds(iterations: int) -> Result:
+    """Return the CPU time of the junction's first iterations with and without claims, taken in turns."""
+    algorithms = {
+        "without": make_algorithm(build_config(JUNCTION)),
+        "with": make_algorithm(build_config(JUNCTION, CLAIMS)),
+    }
+    seconds = dict.fromkeys(algorithms, 0.0)
+    for _ in range(iterations):
+        for name, algorithm in algorithms.items():
+            started = time.process_time()
+            algorithm.train()
+            seconds[name] += time.process_time() - started
+    return {name: round(value, 2) for name, value in seconds.items()}
+
+
+def _settling_cost(resolver: str, size: int) -> Result:
+    """Return the median CPU time of settling the claims of ``size`` agents in one step."""
+    section = {"factory": CROWD, "factory_options": {"size": size}, "max_episode_length": 100}
+    section |= {"claims": "experiments.simulators.crowd.claims", "yield_action": 0}
+    problem = build_config({"environment": section | {"mechanism": SCALED_RESOLVERS[resolver]}}).environment
+    env: Any = ForeignFactory.of(problem)(1, 0)
+    env.reset()
+    referee = Referee(env.rules, env.envs[0], env.spaces)
+    referee.begin()
+    rng = np.random.default_rng(0)
+    times = []
+    for _ in range(50):
+        actions = dict(zip(env.agent_ids, rng.integers(2, size=size).tolist(), strict=True))
+        started = time.process_time()
+        referee.settle(env.copies[0], actions)
+        times.append(time.process_time() - started)
+    return {"ms": 1e3 * float(np.median(times))}
+
+
 def _step_costs(size: int) -> Result:
     """Return the time and memory of a step with ``size`` agents, in training and on two actors."""
-    environment: Result = {"factory": "experiments.simulators.crowd.Crowd", "factory_options": {"size": size}}
+    environment: Result = {"factory": CROWD, "factory_options": {"size": size}}
     environment |= {
         "max_episode_length": 20,
         "topology": "simulator",
@@ -305,4 +369,4 @@ if __name__ == "__main__":
     parser.set_defaults(seeds=None if "--quick" in sys.argv else list(range(5)))
     parser.add_argument("--release", type=Path, help="Also time the radio with the package in this folder.")
     parser.add_argument("--deployed_episodes", type=int, default=500, help="Deploy for about this many.")
-    main(Benchmark, ("junction", "loss", "actors", "radio", "scaling", "speed"), parser)
+    main(Benchmark, ("junction", "loss", "resolver", "claims", "actors", "radio", "scaling", "speed"), parser)

@@ -1,10 +1,13 @@
 """Any number of agents with four other neighbours in every step, at a cost that grows with their number."""
 
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
+
+from camac_dra.coordination.conflict_resolver import Conflict, ConflictResolver
 
 
 class Crowd(ParallelEnv):
@@ -45,3 +48,17 @@ class Crowd(ParallelEnv):
         lists = zip(names, heard.tolist(), strict=True)
         infos = {name: {"neighbors": [names[other] for other in row]} for name, row in lists}
         return dict(zip(names, features, strict=True)), infos
+
+
+def claims(env: Crowd, agent: str, action: int) -> dict[int, float]:
+    """Return the two places on a ring that action 1 claims. Each is shared with another agent."""
+    place = int(agent.removeprefix("agent_"))
+    return {place: 1.0, (place + 1) % len(env.agents): 1.0} if action else {}
+
+
+class FirstListed(ConflictResolver):
+    """A resolver in Python."""
+
+    def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
+        """Give the whole resource to the first claim."""
+        return {conflicts[0][0]: self.capacity_for(conflicts)}

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Any, ClassVar, Self
+from typing import Any, Self
 
 import numpy as np
 
@@ -82,7 +82,7 @@ class DecisionLoop[SummaryType](ABC):
         bus: the agents' message bus.
     """
 
-    log_columns: ClassVar[Sequence[str]]
+    log_columns: Sequence[str]
 
     def __init__(
         self,

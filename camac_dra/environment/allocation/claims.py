@@ -98,11 +98,11 @@ class _ClaimFunction:
         members = [agent_ids[agent] for agent in agents.tolist()]
         grants = np.full((len(agents), len(capacity)), np.inf)
         for resource in limited:
-            grants[:, resource] = _amounts_of(members, granted.get(resource_ids[resource], {}))
+            grants[:, resource] = amounts_of(members, granted.get(resource_ids[resource], {}))
         return grants
 
 
-def _amounts_of(members: Sequence[str], granted: Any) -> list[float]:
+def amounts_of(members: Sequence[str], granted: Any) -> list[float]:
     """Return the amount for each of the ``members``, which is 0 if the resolver's result omits it."""
     if not isinstance(granted, Mapping) or granted.keys() - members:
         raise TypeError(f"the result must be a dict of amounts by the claims' agent IDs, got {granted!r}")

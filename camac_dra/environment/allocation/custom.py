@@ -1,8 +1,8 @@
 """Support for user-defined allocation mechanisms."""
 
 import inspect
-from collections.abc import Callable, Collection
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 import numpy as np
@@ -18,6 +18,17 @@ _ROUNDING = 1e-6  # relative tolerance for rounding errors in sums
 _EQUAL = 1e-12  # relative difference up to which a grant is the request itself
 _SHADING = 1.0 - 1e-10  # so that a partial grant never equals a round bid, such as 3 units of 4
 _SETTING = "environment.mechanism"
+
+
+@contextmanager
+def resolver_errors(call: str) -> Iterator[None]:
+    """Raise an exception of the block as a `ConfigurationError` that names the user's ``call``."""
+    try:
+        yield
+    except Exception as error:  # user code may raise anything
+        raise ConfigurationError(
+            f"{_SETTING}: {call} raised {type(error).__name__}: {error}{error_location(error)}"
+        ) from error
 
 
 class CustomMechanism:
@@ -78,12 +89,8 @@ class CustomMechanism:
         }
         # Pass copies, because the function may modify its arguments.
         copies = {key: None if value is None else value.copy() for key, value in accepted.items()}
-        try:
+        with resolver_errors(self._call_text):
             granted = np.asarray(self.resolve(requests.copy(), capacity.copy(), groups, **copies), np.float64)
-        except Exception as error:  # user code may raise anything
-            raise ConfigurationError(
-                f"{_SETTING}: {self._call_text} raised {type(error).__name__}: {error}{error_location(error)}"
-            ) from error
         if granted.shape != requests.shape:
             raise ConfigurationError(
                 f"{_SETTING}: {self.name} must return grants with the same shape as the requests. "

@@ -176,6 +176,18 @@ def default_action(space: Any, picks: Iterable[int] = ()) -> Any:
     return nest(space, iter(values))
 
 
+def lowest_allowed_action(space: Any, allowed: np.ndarray | None) -> Any:
+    """Return the `default_action` with the first choices that `CommonSpaces.mask_rows` allow."""
+    return default_action(space, () if allowed is None else allowed.argmax(-1))
+
+
+def is_allowed(space: Any, action: Any, allowed: np.ndarray | None) -> bool:
+    """Return whether a mask from `CommonSpaces.mask_rows` allows a valid action."""
+    return allowed is None or all(
+        row[pick] for row, pick in zip(allowed, picks_of(space, action), strict=False)
+    )
+
+
 def random_action(space: Any, possible: Sequence[np.ndarray] | None = None) -> Any:
     """Sample an action with the space's own generators, from the choices that are ``possible`` if given."""
     masks = iter(possible or ())

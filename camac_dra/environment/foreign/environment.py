@@ -105,6 +105,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         super().__init__(first.spaces, num_envs, metrics)
         self._names = first.spaces.names
         self._index = {name: index for index, name in enumerate(self._names)}
+        self.rules = factory.recipe.rules
         self.shows_rows = first.shows_rows
         self.turn_based = first.turn_based
         self.discounts_own_moves = first.discounts_own_moves
@@ -144,6 +145,11 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     def named_neighbours(self) -> np.ndarray | None:
         """The indices (B, N, M) of the agents that each hears next, padded with -1; None if none are read."""
         return None if self._pool.recipe.neighbours is None else np.array([c.neighbours for c in self.copies])
+
+    @property
+    def yielded(self) -> Mapping[int, Any]:
+        """The actions that replaced chosen ones in the first environment's latest step, by agent index."""
+        return self.copies[0].yielded
 
     @property
     def clock(self) -> np.ndarray:
@@ -455,6 +461,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             "steps": float(self.copies[env_index].steps),
             "cut_off": float(self.copies[env_index].is_cut_off),
             **self.info_metrics.finish(env_index),
+            **({} if self.rules is None else self.copies[env_index].call("conflict_metrics")),
         }
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:

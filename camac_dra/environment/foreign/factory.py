@@ -14,6 +14,7 @@ from packaging.requirements import Requirement
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
+from camac_dra.environment.foreign.conflicts import ClaimRules
 from camac_dra.environment.foreign.env_context import (
     CONFIG,
     Placement,
@@ -85,6 +86,7 @@ class ForeignFactory:
     topology: str | None = None  # `SIMULATOR` or a function's dotted path, if neighbours are to be read
     max_neighbors: int | None = None
     agent_order: Sequence[str] = ()  # see `Recipe`
+    rules: ClaimRules | None = None
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -107,6 +109,7 @@ class ForeignFactory:
             topology=config.topology if config.has_moving_neighbours else None,
             max_neighbors=config.max_neighbors,
             agent_order=tuple(config.agent_names or ()),
+            rules=ClaimRules.of(config),
         )
 
     def __call__(
@@ -144,6 +147,8 @@ class ForeignFactory:
                 )
             if self.topology is not None:
                 raise ConfigurationError("environment.topology must be a fixed graph in a batched simulator")
+            if self.rules is not None:
+                raise ConfigurationError("environment.claims must be null in a batched simulator")
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
             batch = self.make(num_envs=num_envs)
@@ -178,6 +183,7 @@ class ForeignFactory:
         if (path := self.topology) is not None:
             function = None if path == SIMULATOR else import_callable(path, "environment.topology")
             recipe.neighbours = NeighbourSource(function, self.max_neighbors)
+        recipe.rules = self.rules
         recipe.has_reserved_indices = placements[0].vector_index in RESERVED and self.takes_indices
         return InstancePool(recipe, self.process_timeout, capacity)
 
@@ -200,7 +206,7 @@ class ForeignFactory:
     def key(self) -> Hashable:
         """A hashable identity, under which facts about the environment can be cached."""
         source = self.path if re.fullmatch(GYMNASIUM_ID, self.path) else self._load()
-        agents = self.topology, self.max_neighbors, self.agent_order
+        agents = self.topology, self.max_neighbors, self.agent_order, repr(self.rules)
         return source, repr(plain(self.options)), self.max_episode_length, self.process_timeout, agents
 
     @property

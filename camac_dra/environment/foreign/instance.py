@@ -18,6 +18,7 @@ from camac_dra.environment.foreign.checked import (
     close_environment,
     possible_agents,
 )
+from camac_dra.environment.foreign.conflicts import ClaimRules, Referee
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.gymnasium_envs import OLD_GYM, DictEnvironment
 from camac_dra.environment.foreign.named_neighbours import NeighbourSource
@@ -44,6 +45,7 @@ class Recipe:
         generators: those that all instances in this process share, once one exists.
         has_reserved_indices: whether the instances can read a ``vector_index`` from `RESERVED`.
         neighbours: the source of the agents' neighbours in each step, if they move.
+        rules: settle the conflicts between the agents' actions, if those claim resources.
         agent_order: the ids in the order of a stored run, which replaces that of ``possible_agents``.
     """
 
@@ -55,6 +57,7 @@ class Recipe:
     generators: list[Any] | None = field(default=None, repr=False)
     has_reserved_indices: bool = False
     neighbours: NeighbourSource | None = None
+    rules: ClaimRules | None = None
     agent_order: Sequence[str] = ()
 
     def randomness(self, seed: int | None, step: int) -> AbstractContextManager[None]:
@@ -71,6 +74,7 @@ class Instance(CheckedEnvironment):
         spaces: the agents' own spaces, and their common spaces.
         shows_rows, turn_based, discounts_own_moves, process_bytes: see `ThirdPartyEnvironment`.
         is_usable: whether the instance can begin another episode.
+        yielded: the applied actions of the agents that gave way in the latest step, by agent index.
     """
 
     is_usable = True
@@ -91,7 +95,8 @@ class Instance(CheckedEnvironment):
         with recipe.randomness(seed, -1):
             try:
                 plays = seed is not None or not recipe.isolated
-                env = as_parallel(recipe.factory(index if plays else None), recipe.max_steps)
+                simulator = recipe.factory(index if plays else None)
+                env = as_parallel(simulator, recipe.max_steps)
             except ConfigurationError as error:
                 self._add_advice(error, any(other._recipe is recipe for other in Instance._open))
                 raise
@@ -99,6 +104,8 @@ class Instance(CheckedEnvironment):
             super().__init__(env, self.spaces, recipe.max_steps, recipe.neighbours)
             for _ in range(earlier_resets):
                 super().reset(seed or 0)
+        self._referee = recipe.rules and Referee(recipe.rules, simulator, self.spaces)
+        self.yielded: Mapping[int, Any] = {}
         env_class = type(getattr(env, "unwrapped", env))
         Instance._classes.add(env_class)
         if recipe.isolated and recipe.generators is None:
@@ -123,6 +130,8 @@ class Instance(CheckedEnvironment):
 
     def reset(self, seed: int) -> None:
         """Start an episode."""
+        if self._referee is not None:
+            self._referee.begin()
         try:
             with self._recipe.randomness(seed, 0):
                 super().reset(seed)
@@ -132,7 +141,10 @@ class Instance(CheckedEnvironment):
         self._count_event()
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
-        """Advance by one step with actions in the agents' own spaces."""
+        """Advance by one step with actions in the agents' own spaces, after settling their conflicts."""
+        if self._referee is not None:
+            self.yielded = self._referee.settle(self, actions)
+            actions = actions | {self.spaces.names[agent]: action for agent, action in self.yielded.items()}
         try:
             if not self._recipe.isolated:  # even an empty context is measurable in a fast simulator
                 return super().step(actions)
@@ -143,6 +155,10 @@ class Instance(CheckedEnvironment):
             raise
         finally:
             self._events_seen = Instance._events
+
+    def conflict_metrics(self) -> dict[str, float]:
+        """Return `Referee.metrics`, or nothing without claims."""
+        return {} if self._referee is None else self._referee.metrics()
 
     def view(self) -> tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]:
         """Return the environment with copies of its latest observations and infos by agent."""

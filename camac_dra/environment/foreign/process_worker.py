@@ -24,7 +24,7 @@ OBSERVE = "observe"
 BASELINE = "baseline"
 _FIXED = ("spaces", "shows_rows", "turn_based", "discounts_own_moves")
 _EPISODE = ("present", "returning", "seed", "steps", "reward", "participants", "is_cut_off")
-_CHANGING = (*_EPISODE, "rows", "masks", "masked_agents", "neighbours")
+_CHANGING = (*_EPISODE, "rows", "masks", "masked_agents", "neighbours", "yielded")
 _ORPHAN_SECONDS = 10.0  # after the parent's deadline
 
 

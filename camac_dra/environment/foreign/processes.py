@@ -141,6 +141,7 @@ class ProcessInstance:
         """Begin to create the instance, which is ready after `wait`. Each call has ``timeout`` seconds."""
         self.present: list[Hashable] = []
         self.masked_agents: set[Hashable] = set()
+        self.yielded: Mapping[int, Any] = {}
         self.seed: int | None = None
         self.steps = 0
         self._index = index

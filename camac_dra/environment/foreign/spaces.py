@@ -122,6 +122,10 @@ class CommonSpaces:
             row[len(component) :] = False
         return mask.ravel()
 
+    def mask_rows(self, mask: np.ndarray | None) -> np.ndarray | None:
+        """Return an agent's row of ``masks`` as (D, W), by discrete component; None for None."""
+        return None if mask is None else mask.reshape(-1, self._max_choices)
+
     def own_masks(self, name: Hashable, masks: Any) -> list[np.ndarray] | None:
         """Return an agent's part of ``masks`` (1, N, A) by component, or None if it allows every action."""
         index = self._indices[name]

@@ -4,7 +4,7 @@ This module defines the root `Config` and the ``coordination`` section. The othe
 submodules.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any, Literal
 
@@ -30,7 +30,7 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
-from camac_dra.utils.schema.foreign import ALL_FOREIGN, GRAPH_SETTINGS, NEIGHBOUR_SETTINGS
+from camac_dra.utils.schema.foreign import ALL_FOREIGN, GRAPH_SETTINGS, NEIGHBOUR_SETTINGS, RESOLVER_SETTINGS
 from camac_dra.utils.schema.model import (
     ENTITY_MODELS,
     KNOWN_MODELS,
@@ -52,7 +52,7 @@ class About(Section):
 class CoordinationConfig(Section):
     """How agents agree on their requests, and how conflicts are resolved.
 
-    With ``environment.factory``, only ``message_timeout``, ``sync_interval`` and ``max_queue_size`` apply.
+    With ``environment.factory``, ``protocol`` and ``objective`` do not apply.
     """
 
     protocol: Literal["none", "centralized", "distributed_consensus", "gossip"] = setting(
@@ -188,7 +188,7 @@ class Config(Section):
         if self.model.type == "evolution" and self.training.population is None:
             self._set("training.population", POPULATION)
         if built_in:
-            self._sync_aliases()
+            self._sync_aliases(TWO_NAMES)
             ignored |= self._clear_agreement()
         elif "evaluation_interval" not in self.training.model_fields_set:
             self._set("training.evaluation_interval", "auto")
@@ -197,7 +197,7 @@ class Config(Section):
                 by_algorithm = path in spec_for(self.learns).required
                 ignored[path] = self.without_effect(path, "learns" if by_algorithm else "model.type")
             self._set(path, needed)
-        ignored |= {} if built_in else self._settle_neighbours()
+        ignored |= {} if built_in else self._settle_neighbours() | self._settle_resolver()
         if built_in and self.coordination.protocol != "none":
             self._factor_dqn_by_resource()
         ignored |= self._settle_optimizer() | self._settle_edges()
@@ -251,6 +251,16 @@ class Config(Section):
         hint = f"and model.type {self.model.type!r}. Neighbours need {remedy}"
         unread = [name for name in NEIGHBOUR_SETTINGS if not (name in GRAPH_SETTINGS and HAS_AGENTS.get())]
         resets = [self._reset(f"environment.{name}", "environment.factory") for name in unread]
+        return {path: f"{reason} {hint}" for reset in resets for path, reason in reset.items()}
+
+    def _settle_resolver(self) -> dict[str, str]:
+        """Reset a third-party environment's resolver unless its actions claim anything, and return why."""
+        if self.environment.claims is not None:
+            self._sync_aliases(TWO_NAMES[:1])
+            return {}
+        paths = [*(f"environment.{name}" for name in RESOLVER_SETTINGS), "coordination.conflict_resolver"]
+        resets = [self._reset(path, "environment.factory") for path in paths]
+        hint = "and no environment.claims, which says what an action claims"
         return {path: f"{reason} {hint}" for reset in resets for path, reason in reset.items()}
 
     def _unused(self, condition: If) -> dict[str, str]:
@@ -378,9 +388,9 @@ class Config(Section):
         if self.model.by_resource is None and environment.observation_type == "partial":
             self._set("model.by_resource", True)
 
-    def _sync_aliases(self) -> None:
+    def _sync_aliases(self, pairs: Sequence[tuple[str, str]]) -> None:
         """Copy values between settings and their aliases."""
-        for name, other in TWO_NAMES:
+        for name, other in pairs:
             if not self._is_default(name) and (self._is_default(other) or other in self._derived_paths()):
                 self._set(other, self.value_at(name))
             elif self.default_at(name) is not None and self._is_default(name):
@@ -514,9 +524,9 @@ _DEPENDENT[If.ALLOCATION] += [  # these sections describe the allocation problem
     *(
         f"environment.{name}"
         for name in EnvironmentConfig.model_fields
-        if name not in (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS)
+        if name not in (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS, *RESOLVER_SETTINGS)
     ),
-    *(f"coordination.{name}" for name in ("protocol", "objective", "conflict_resolver")),
+    *(f"coordination.{name}" for name in ("protocol", "objective")),
 ]
 
 __all__ = [

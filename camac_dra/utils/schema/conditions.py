@@ -34,6 +34,7 @@ class If(Enum):
 
     ALLOCATION = "environment.factory", "is", None
     FACTORY = "environment.factory", "is not", None
+    CLAIMS = "environment.claims", "is not", None
     OWN_PROCESS = "environment.own_process", "is", True
     # The problem
     BUILT_IN_REWARD = "environment.reward_fn", "is", None

@@ -113,7 +113,7 @@ class EnvironmentConfig(ForeignProblem):
     resource_limits: dict[str, Positive] = setting(
         lambda: {"cpu": 1000.0, "memory": 500.0, "bandwidth": 10000.0},
         "Set the pool's capacity per step for each resource, in any unit. Resources that are not listed get "
-        "a capacity of 1000.",
+        "a capacity of 1000, or of 1 with claims.",
         min_length=1,
     )
     max_episode_length: Count = setting(200, "Episodes are truncated (not terminated) after this many steps.")
@@ -194,11 +194,12 @@ class EnvironmentConfig(ForeignProblem):
         "a number of steps or a duration (30min, 12h, 2d), either for all agents or per agent. Setting it "
         "changes the default of backlog_limit to null. If null, there is no deadline.",
     )
-    weights: list[Positive] | None = setting(
+    weights: list[Positive] | dict[str, Positive] | None = setting(
         None,
         "List each agent's weight, which is the value of serving one unit of that agent's demand. If null, "
         "the weights depend on the dynamics. Synthetic dynamics draw each weight from 1, 2 and 4 in each "
-        "episode. With traces, all weights are 1.",
+        "episode. With traces, all weights are 1. With claims, they are the agents' priorities, and may be "
+        "given by agent id, with 1 for the rest.",
     )
     holding_cost: NonNegative = setting(
         0.003, "Each queued unit costs this much per step, multiplied by the agent's weight."
@@ -333,8 +334,11 @@ class EnvironmentConfig(ForeignProblem):
             yield from ((path.removeprefix("environment."), message) for path, message in faults)
         yield from self._check_references()
         yield from self._check_deadlines_and_quotas()
-        if self.weights is not None and len(self.weights) != self.num_agents:
-            yield "weights", f"must have num_agents ({self.num_agents}) entries, got {len(self.weights)}"
+        if self.weights is not None and (
+            isinstance(self.weights, dict) or len(self.weights) != self.num_agents
+        ):
+            got = "a mapping" if isinstance(self.weights, dict) else len(self.weights)
+            yield "weights", f"must have num_agents ({self.num_agents}) entries, got {got}"
         yield from self._check_options()
         if self.reward_function == "weighted" and self.objective_weights is None and self.reward_fn is None:
             yield "objective_weights", "is required when reward_function is 'weighted'"
@@ -459,7 +463,7 @@ class EnvironmentConfig(ForeignProblem):
     @property
     def mean_weight(self) -> float:
         """The mean agent weight. An agent's weight is the value of serving one unit of its demand."""
-        if self.weights is not None:
+        if isinstance(self.weights, list):
             return sum(self.weights) / len(self.weights)
         return sum(value * probability for value, probability in zip(*self.drawn_weights, strict=True))
 

@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AfterValidator, SerializerFunctionWrapHandler, model_serializer
+from pydantic import AfterValidator, JsonValue, SerializerFunctionWrapHandler, model_serializer
 
 from camac_dra.utils.schema.base import DOTTED, KEEPS_CODE, CodePath, Positive, Section, setting
 from camac_dra.utils.schema.conditions import If
@@ -16,6 +16,8 @@ FOREIGN_SETTINGS = (
     "validation_options",
     "test_options",
     "baselines",
+    "claims",
+    "yield_action",
     "competitive",
     "metrics",
     "score_metric",
@@ -28,7 +30,9 @@ ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that app
 GRAPH_SETTINGS = ("topology", "topology_options", "max_neighbors")
 CHANNEL_SETTINGS = ("message_loss", "message_delay")
 NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *CHANNEL_SETTINGS)
+RESOLVER_SETTINGS = ("mechanism", "resource_limits", "weights")  # these apply too with ``claims``
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
+_BY_ARRIVAL = ("first_come", "whole")
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
 
@@ -51,7 +55,8 @@ class ForeignProblem(Section):
     """The settings for a third-party environment.
 
     If ``factory`` is set, only these settings and ``max_episode_length`` apply, and with ``graph``
-    observations the topology. The other environment settings are then ignored and are not saved.
+    observations the topology, and with ``claims`` the resolver. The other environment settings are then
+    ignored and are not saved.
     """
 
     factory: Annotated[str, KEEPS_CODE, AfterValidator(_check_factory)] | None = setting(
@@ -59,8 +64,8 @@ class ForeignProblem(Section):
         "Give a Gymnasium id, or the dotted path of a class or function that creates a PettingZoo, RLlib, "
         "Gymnasium or VMAS environment, such as mpe2.simple_spread_v4.parallel_env. It is imported, so name "
         "only code that you trust. The only other settings in this section that then apply are "
-        "max_episode_length, those that need a factory and, for a network that reads neighbours, the "
-        "topology and its channel. If null, the built-in allocation problem is used.",
+        "max_episode_length, those that need a factory, those of claims and, for a network that reads "
+        "neighbours, the topology and its channel. If null, the built-in allocation problem is used.",
     )
     factory_options: dict[str, Any] = setting(
         dict,
@@ -85,6 +90,19 @@ class ForeignProblem(Section):
         "policy. Each is a function that takes the environment and the observations by agent, and returns "
         "the actions by agent.",
         If.FACTORY,
+    )
+    claims: CodePath | None = setting(
+        None,
+        "Give the dotted path of a function(env, agent, action) that returns the amounts that an action "
+        "claims, by resource. Before each step, mechanism then decides which agents give way. Each resource "
+        "has a capacity of 1, unless resource_limits names it. weights applies too.",
+        If.FACTORY,
+    )
+    yield_action: JsonValue = setting(
+        None,
+        "Give the action of an agent that gives way. If null, it is the lowest action that the agent's mask "
+        "allows, or the continuous action nearest to 0.",
+        If.CLAIMS,
     )
     competitive: bool | None = setting(
         None,
@@ -128,11 +146,23 @@ class ForeignProblem(Section):
     @model_serializer(mode="wrap")
     def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
         data: dict[str, Any] = handler(self)
+        if self.claims is None:  # so stored runs keep their names
+            data = {name: value for name, value in data.items() if name not in ("claims", "yield_action")}
         if self.factory is None:
             return data
-        names = (*ALL_FOREIGN, *NEIGHBOUR_SETTINGS) if self.observes_neighbours else ALL_FOREIGN
+        names = [*ALL_FOREIGN, *(NEIGHBOUR_SETTINGS if self.observes_neighbours else ())]
+        if self.claims is not None:
+            names += [name for name in RESOLVER_SETTINGS if name == "mechanism" or not self._is_default(name)]
         idle = [name for name in CHANNEL_SETTINGS if not data.get(name)]  # so stored runs keep their names
         return {name: data[name] for name in names if name in data and name not in idle}
+
+    def _is_default(self, name: str) -> bool:
+        return bool(self.value_at(name) == self.default_at(name))
+
+    @property
+    def claim_limits(self) -> dict[str, float]:
+        """The capacities other than 1 under ``claims``. The built-in problem's default names none."""
+        return {} if self._is_default("resource_limits") else self.value_at("resource_limits")
 
     @property
     def observes_neighbours(self) -> bool:
@@ -173,6 +203,8 @@ class ForeignProblem(Section):
                 )
         if self.has_moving_neighbours and self.value_at("topology_options.edges"):
             yield "topology_options.edges", "must be empty, because the simulator names the neighbours"
+        if self.claims is not None and self.value_at("weights") and self.value_at("mechanism") in _BY_ARRIVAL:
+            yield "weights", "have no effect with a mechanism that serves in order of arrival. Use priority"
         if self.factory is not None and self.score_metric not in (None, *self.metrics):
             yield (
                 "score_metric",

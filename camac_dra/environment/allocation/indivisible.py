@@ -1,0 +1,235 @@
+"""All-or-nothing allocation: an agent gets every resource that it claims, or gives way.
+
+A mechanism puts the agents in line, and each goes ahead if its claim fits. Time grows with the number of
+claims, except with a user's function of arrays.
+
+Axes: N agents, R resources.
+"""
+
+import math
+from collections import ChainMap, defaultdict, deque
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.allocation.claims import amounts_of
+from camac_dra.environment.allocation.custom import CustomMechanism, resolver_errors
+from camac_dra.environment.allocation.groups import Groups
+from camac_dra.environment.allocation.serving import lottery
+from camac_dra.utils.schema.resolver import Resolver
+
+_SLACK = 1.0 + 1e-9  # for rounding errors in sums
+_DECIMALS = 9  # of a granted share, so that rounding errors break no tie
+_GRANTED = object()  # marks the part of a resource that a user's resolver hands out
+
+type Claim = Mapping[Hashable, float]  # amounts by resource
+type Claims = Mapping[int, Claim]  # by agent index
+
+
+@dataclass
+class Contest:
+    """The claims of one step.
+
+    Attributes:
+        claims: positive amounts, for the agents that claim anything, in their order of arrival.
+        capacity: of every resource.
+        fallback: returns an agent's claim after it has given way.
+        agent_ids: N names.
+        weights: (N,) positive.
+        rng: draws the lottery that breaks all ties, with chances in proportion to the weights.
+    """
+
+    claims: Claims
+    capacity: Claim
+    fallback: Callable[[int], Claim]
+    agent_ids: Sequence[str]
+    weights: np.ndarray
+    rng: np.random.Generator
+
+    def losers(self, mechanism: str | Callable[..., Any]) -> Collection[int]:
+        """Return the agents that give way under a result of `load_mechanism`.
+
+        The others exceed no capacity, and leave room for the losers' fallback claims. No loser's claim fits
+        what is left, unless a user's resolver keeps capacity back or refuses that agent.
+
+        Raises:
+            ConfigurationError: a user's resolver fails, or returns invalid grants.
+        """
+        if isinstance(mechanism, str):
+            return _Admission(self.claims, self.capacity, self.fallback).losers(self._line_of(mechanism))
+        grants = self._grants(mechanism, self.claims)
+        shares = {agent: _least_share(grants[agent], claim) for agent, claim in self.claims.items()}
+
+        def is_allowed(agent: int) -> bool:
+            """Ask again about an agent that lost to one that gives way for another resource."""
+            alone = {agent: self.claims[agent]}
+            return bool(shares[agent] or _least_share(self._grants(mechanism, alone)[agent], alone[agent]))
+
+        claims = {agent: {**claim, **_as_granted(claim)} for agent, claim in self.claims.items()}
+        limits = ChainMap(_as_granted(total_of(grants.values())), self.capacity)  # type: ignore[arg-type]
+        return _Admission(claims, limits, self.fallback, is_allowed).losers(
+            self._line(lambda agent: -shares[agent])
+        )
+
+    def _line_of(self, strategy: str) -> list[int]:
+        """Return the agents in the order in which a built-in mechanism would meet their claims in full."""
+        weights = self.weights
+        load = total_of(self.claims.values())
+        counted = load if strategy == "drf" else exceeded(load, self.capacity)
+
+        def size(agent: int) -> float:
+            claim = self.claims[agent]
+            return max((claim[name] / self.capacity[name] for name in claim if name in counted), default=0.0)
+
+        match strategy:
+            case "first_come" | "whole":
+                return list(self.claims)
+            case "priority":
+                return self._line(lambda agent: -weights[agent])
+            case "highest_bid":
+                return self._line(lambda agent: -size(agent))
+            case "equal" | "max_min" | "drf":
+                return self._line(size)
+            case "weighted_max_min" | "proportional_fair":
+                return self._line(lambda agent: size(agent) / weights[agent])
+        assert strategy in ("proportional", "weighted_random")
+        return self._line(lambda agent: 0.0)
+
+    def _line(self, rank: Callable[[int], float]) -> list[int]:
+        """Return the agents by ascending rank."""
+        tickets = lottery(self.rng, self.weights.shape, self.weights).tolist()
+        return sorted(self.claims, key=lambda agent: (rank(agent), tickets[agent]))
+
+    def _grants(self, resolver: Callable[..., Any], claims: Claims) -> Claims:
+        """Return a user's resolver's amounts for each of the ``claims``, at most those claimed."""
+        if isinstance(resolver, Resolver):
+            return self._grants_of_resolver(resolver, claims)
+        columns = {resource: column for column, resource in enumerate(total_of(claims.values()))}
+        requests = np.zeros((1, len(self.weights), len(columns)))  # (1, N, R)
+        order = np.full(requests.shape[:2], float(len(claims)))
+        for position, (agent, claim) in enumerate(claims.items()):
+            order[0, agent] = position
+            requests[0, agent, [columns[resource] for resource in claim]] = list(claim.values())
+        capacity = np.array([[[self.capacity[resource] for resource in columns]]])
+        groups = Groups.from_membership(np.ones(order.shape))
+        (grants,) = CustomMechanism(resolver)(
+            requests, capacity, groups, weights=self.weights[None], order=order
+        )
+        return {
+            agent: {name: grants[agent, columns[name]] for name in claim} for agent, claim in claims.items()
+        }
+
+    def _grants_of_resolver(self, resolver: Resolver, claims: Claims) -> Claims:
+        claimants = _claimants(claims, claims)
+        conflicts = [
+            (self.agent_ids[agent], str(resource), claims[agent][resource], float(self.weights[agent]))
+            for resource, agents in claimants.items()
+            for agent in agents
+        ]
+        capacity = {str(resource): self.capacity[resource] for resource in claimants}
+        grants: dict[int, dict[Hashable, float]] = {agent: {} for agent in claims}
+        call = f"{type(resolver).__qualname__}.resolve(conflicts)"
+        with resolver_errors(call), resolver._with_capacity(capacity, self.rng):
+            granted = resolver.resolve_all(conflicts)
+            for resource, agents in claimants.items():
+                amounts = amounts_of(
+                    [self.agent_ids[agent] for agent in agents], granted.get(str(resource), {})
+                )
+                for agent, amount in zip(agents, amounts, strict=True):
+                    if not 0.0 <= amount < math.inf:
+                        raise ValueError(f"grants must be finite and 0 or more, got {amount:g}")
+                    grants[agent][resource] = min(amount, claims[agent][resource])
+        return grants
+
+
+@dataclass
+class _Admission:
+    """Lets agents go ahead while their claims fit."""
+
+    claims: Claims
+    capacity: Claim
+    fallback: Callable[[int], Claim]
+    is_allowed: Callable[[int], bool] = lambda agent: True
+    _load: defaultdict[Hashable, float] = field(default_factory=lambda: defaultdict(float))
+
+    def losers(self, line: list[int]) -> Collection[int]:
+        """Serve the agents in ``line``, and return those that give way."""
+        held = {agent: self.fallback(agent) for agent in line if not self._admit(agent)}
+        if any(held.values()):
+            claimants = _claimants(line, self.claims)
+            self._displace(held, claimants)
+            self._readmit(held, claimants, deque(line))
+        return held.keys()
+
+    def _admit(self, agent: int) -> bool:
+        claim = self.claims[agent]
+        fits = all(self._fits(resource, amount) for resource, amount in claim.items())
+        if goes_ahead := fits and self.is_allowed(agent):
+            _add(self._load, claim)
+        return goes_ahead
+
+    def _fits(self, resource: Hashable, amount: float = 0.0) -> bool:
+        return self._load[resource] + amount <= self.capacity[resource] * _SLACK
+
+    def _displace(self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]]) -> None:
+        """Make room for the losers' ``held`` claims. The last winners in line become losers too."""
+        rivals = {resource: reversed(agents) for resource, agents in claimants.items()}
+        pending = list(held.values())
+        for claim in pending:
+            _add(self._load, claim)
+            for resource in claim:
+                winners = (agent for agent in rivals.get(resource, ()) if agent not in held)
+                while not self._fits(resource) and (winner := next(winners, None)) is not None:
+                    _add(self._load, self.claims[winner], -1.0)
+                    held[winner] = self.fallback(winner)
+                    pending.append(held[winner])
+
+    def _readmit(
+        self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]], line: deque[int]
+    ) -> None:
+        """Offer the losers what the displaced have freed. Each that goes ahead frees its held claim."""
+        while line:
+            if (agent := line.popleft()) not in held:
+                continue
+            _add(self._load, held[agent], -1.0)
+            if self._admit(agent):
+                line.extend(other for resource in held.pop(agent) for other in claimants[resource])
+            else:
+                _add(self._load, held[agent])
+
+
+def total_of(claims: Iterable[Claim]) -> Claim:
+    """Return the sum of the ``claims`` on each resource."""
+    total: defaultdict[Hashable, float] = defaultdict(float)
+    for claim in claims:
+        _add(total, claim)
+    return total
+
+
+def exceeded(load: Claim, capacity: Claim) -> set[Hashable]:
+    """Return the resources whose ``load`` is above their ``capacity``."""
+    return {resource for resource, amount in load.items() if amount > capacity[resource] * _SLACK}
+
+
+def _claimants(agents: Iterable[int], claims: Claims) -> defaultdict[Hashable, list[int]]:
+    """Return those of the ``agents`` that claim each resource, in their order."""
+    claimants = defaultdict(list)
+    for agent in agents:
+        for resource in claims[agent]:
+            claimants[resource].append(agent)
+    return claimants
+
+
+def _add(load: defaultdict[Hashable, float], claim: Claim, sign: float = 1.0) -> None:
+    for resource, amount in claim.items():
+        load[resource] += sign * amount
+
+
+def _least_share(grant: Claim, claim: Claim) -> float:
+    return round(min(grant[resource] / amount for resource, amount in claim.items()), _DECIMALS)
+
+
+def _as_granted(claim: Claim) -> dict[Hashable, float]:
+    return {(_GRANTED, resource): amount for resource, amount in claim.items()}

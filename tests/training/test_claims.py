@@ -1,0 +1,207 @@
+"""Conflict resolvers in a user's simulator, from its settings to the table, TensorBoard and the log."""
+
+import json
+from contextlib import closing
+
+import numpy as np
+import pandas as pd
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+import camac_dra
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.training.algorithm import make_algorithm
+from camac_dra.training.evaluation.third_party.foreign import run_baseline
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import dumped
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from examples import junction_team
+from examples.junction import BRAKE, DRIVE
+from tests.environment.chargers import CHARGERS, CLAIMS, Crowding, LastFirst, crowd
+
+SECTION = {"factory": CHARGERS, "max_episode_length": 4, "claims": CLAIMS, "metrics": {"clashes": "sum"}}
+
+
+def make_config(**settings):
+    return build_config({"environment": SECTION}, {f"environment.{key}": v for key, v in settings.items()})
+
+
+def make_env(num_envs=1, **settings):
+    env = ForeignFactory.of(make_config(**settings).environment)(num_envs, 0)
+    env.reset()
+    return env
+
+
+def applied(actions, **settings):
+    env = make_env(**settings)
+    env.step(np.array([actions]))
+    return env.envs[0].applied[-1]
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected"),
+    [
+        ({"mechanism": "first_come"}, [1, 0, 0]),
+        ({"mechanism": "first_come", "factory_options": {"reverse": True}}, [0, 0, 1]),
+        ({"mechanism": "first_come", "resource_limits": {"charger_1": 2}}, [1, 1, 0]),
+        ({"mechanism": "priority", "weights": {"car_1": 2}}, [0, 1, 0]),
+        ({"mechanism": "priority", "weights": [1, 2, 3]}, [0, 0, 1]),
+        ({"mechanism": LastFirst}, [0, 0, 1]),
+        ({"mechanism": "tests.environment.chargers.LastFirst"}, [0, 0, 1]),
+        ({"mechanism": lambda requests, capacity, groups: requests * [[0], [1], [0]]}, [0, 1, 0]),
+        ({"mechanism": "first_come", "yield_action": 2, "resource_limits": {"charger_2": 2}}, [1, 2, 2]),
+    ],
+)
+def test_the_simulator_gets_the_settled_actions(settings, expected):
+    assert applied([1, 1, 1], **settings) == expected
+
+
+def test_the_default_action_follows_the_mask():
+    options = {"masked": 0, "chargers": 3}
+    assert applied([2, 2, 3], mechanism="first_come", factory_options=options) == [2, 1, 3]
+
+
+def test_the_built_in_problems_limits_do_not_apply():
+    assert sum(applied([1, 1, 1], claims=lambda env, agent, action: {"cpu": action})) == 1
+
+
+def test_resources_of_any_kind_are_named_by_their_text():
+    settings = {"claims": lambda env, agent, action: {7: action}, "resource_limits": {"7": 2}}
+    assert sum(applied([1, 1, 1], **settings)) == 2
+
+
+def test_a_function_that_ignores_the_action_still_has_a_winner():
+    assert sum(applied([1, 1, 1], claims=lambda env, agent, action: {"x": 1}, yield_action=0)) == 1
+
+
+def test_the_alias_sets_the_resolver():
+    config = build_config({"environment": SECTION, "coordination": {"conflict_resolver": "priority"}})
+    assert config.for_training().environment.mechanism == "priority"
+
+
+def test_settings_survive_being_stored():
+    config = make_config(mechanism="priority", weights={"car_1": 2}, resource_limits={"a": 2}, yield_action=0)
+    assert build_config(dumped(config)).environment == config.environment
+
+
+def test_an_episodes_metrics_count_conflicts_and_those_that_gave_way():
+    env = make_env(mechanism="first_come")
+    for actions in ([1, 1, 0], [1, 2, 0], [0, 1, 0], [2, 2, 0]):
+        episodes = env.step(np.array([actions])).episodes
+    expected = {"conflict_rate": 2 / 5, "gave_way": 2 / 7, "gave_way/car_0": 0.0, "gave_way/car_1": 0.5}
+    assert episodes[0] == episodes[0] | expected
+    assert episodes[0]["jain"] == pytest.approx(1.5**2 / (2 * 1.25))
+    assert "gave_way/car_2" not in episodes[0]
+
+
+def test_a_restored_episode_repeats_its_lotteries():
+    env, restored = make_env(2), make_env(2)
+    for _ in range(3):
+        env.step(np.ones((2, 3), int))
+    restored.set_state(env.get_state())
+    history = [each.applied for each in env.envs]
+    assert [each.applied for each in restored.envs] == history
+    assert history[0] != history[1]
+
+
+@pytest.mark.slow
+def test_a_simulator_in_its_own_process_is_settled_alike():
+    results = []
+    for own_process in (False, True):
+        with closing(make_env(own_process=own_process, mechanism=LastFirst)) as env:
+            results.append(([env.step(np.ones((1, 3), int)).episodes for _ in range(4)], env.yielded))
+    assert results[0] == results[1]
+    assert results[1][1] == {0: 0, 1: 0}
+
+
+def test_agents_learn_from_the_actions_that_they_chose():
+    config = make_config(mechanism="first_come", factory_options={"cars": 6})
+    algorithm = make_algorithm(config.with_value("training.total_envs", 1))
+    (fragment,) = algorithm._rollout.sample()
+    taken = np.array(algorithm._rollout.env_runner.env.envs[0].applied[-len(fragment.actions) :])
+    chosen = fragment.actions[:, 0]
+    assert ((chosen == taken) | (taken == 0)).all()
+    assert (chosen != taken).any()
+
+
+def test_cars_that_claim_their_cells_crash_only_where_they_enter():
+    settings = {"environment.claims": junction_team.claims, "environment.yield_action": BRAKE}
+    factory = ForeignFactory.of(build_config("examples/junction.yaml", settings).environment)
+
+    def reckless(env, observations):
+        cells = [car.cell_after(0) for car in env.cars.values() if car.progress]
+        assert len(set(cells)) == len(cells)
+        return dict.fromkeys(observations, DRIVE)
+
+    results = run_baseline("reckless", reckless, factory, 10, 0)
+    assert results.conflict_means["gave_way"] > 0
+    assert results.metrics["passed"].mean() > 14
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [{"mechanism": "priority"}, {"weights": [1]}, {"resource_limits": {"x": 2}}, {"yield_action": 0}],
+)
+def test_a_resolver_without_claims_is_refused(settings):
+    with pytest.raises(
+        ConfigurationError, match=rf"{next(iter(settings))}: .*no effect .*environment\.claims"
+    ):
+        make_config(claims=None, **settings)
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"weights": [1, 2]}, "weights: must list a weight for each of the 3 agents"),
+        ({"weights": {"car_9": 2}}, "weights: must list"),
+        ({"weights": [1, 2, 3], "mechanism": "first_come"}, "weights: have no effect"),
+        ({"yield_action": 3}, r"yield_action: the action of 'car_0' must be in Discrete\(3\)"),
+        (
+            {"yield_action": 0, "factory_options": {"masked": 0}},
+            "must give way, but its action mask forbids 0",
+        ),
+        ({"factory_options": {"masked": 0}}, "yield_action: must be set .* 'charger_1', in step 1"),
+        ({"claims": "tests.environment.chargers.missing"}, "claims: cannot import"),
+        ({"claims": lambda env, agent, action: 1 / 0}, "ZeroDivisionError.* for 'car_0' .* in step 1 of"),
+        *(
+            ({"claims": lambda *_, claim=claim: claim}, "claims: must return a dict .* 'car_0' .* in step 1")
+            for claim in ({"x": -1}, {"x": np.nan}, {"x": np.inf}, {"x": "1"}, {"x": np.ones(2)}, None, ["x"])
+        ),
+    ],
+)
+def test_faults_name_their_cause(settings, message):
+    with pytest.raises(ConfigurationError, match=message):
+        applied([1, 1, 1], **settings)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_one_resolver_serves_training_evaluation_and_deployment(trainer, tmp_path, capsys):
+    settings = {
+        "environment.mechanism": LastFirst,
+        "environment.baselines": [crowd],
+        "training.trainer": trainer,
+    }
+    settings |= {"training.num_episodes": 16, "training.evaluation_episodes": 2, "training.report": False}
+    run = camac_dra.train({"environment": SECTION}, settings | {"training.output_dir": str(tmp_path)})
+
+    events = EventAccumulator(str(run.folder)).Reload()
+    curves = {tag: [point.value for point in events.Scalars(tag)] for tag in events.Tags()["scalars"]}
+    assert not any(curves["training/info/clashes"])
+    assert min(curves["training/conflict_rate"] + curves["gave_way_by_agent/car_0"]) > 0
+    assert 0 < max(curves["training/jain"]) < 1
+    assert not any(curves["gave_way_by_agent/car_2"])
+
+    rows = {row["name"]: row for row in json.loads((run.folder / "comparison.json").read_text())["rows"]}
+    assert not any(row["metrics"]["clashes"]["estimate"] for row in rows.values())
+    gave_way = {"car_0": 1.0, "car_1": 1.0, "car_2": 0.0}
+    assert rows["crowd"]["conflicts"] == {"rate": 1.0, "fairness": pytest.approx(1 / 3), "gave_way": gave_way}
+    assert "of the claims gave way" in capsys.readouterr().out
+
+    with pytest.raises(CheckpointError, match=r"environment\.claims"):
+        camac_dra.open_run(run.folder, {"environment.factory": CHARGERS})
+    deployed = run.deploy(Crowding, log_dir=tmp_path / "log")
+    log = pd.read_csv(tmp_path / "log" / "decisions.csv")
+    assert log["action"].eq(1).all()
+    assert log["applied"].tolist() == [0, 0, 1] * 4
+    assert "66.7 % of the claims gave way, most often car_0 (100 %), car_1 (100 %)" in deployed.text()
