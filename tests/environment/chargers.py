@@ -12,9 +12,9 @@ CHARGERS, CLAIMS = f"{__name__}.Chargers", f"{__name__}.claims"
 class Chargers(ParallelEnv):
     """Action 0 waits, and any other takes that charger. Cars that share one earn nothing, and are a clash."""
 
-    def __init__(self, cars=3, chargers=2, masked=None, reverse=False):
+    def __init__(self, cars=3, chargers=2, masked=None, reverse=False, length=None):
         self.possible_agents = [f"car_{number}" for number in range(cars)]
-        self.chargers, self.masked, self.reverse = chargers, masked, reverse
+        self.chargers, self.masked, self.reverse, self.length = chargers, masked, reverse, length
         self.applied = []
 
     def observation_space(self, agent):
@@ -24,7 +24,7 @@ class Chargers(ParallelEnv):
         return spaces.Discrete(1 + self.chargers)
 
     def reset(self, seed=None, options=None):
-        self.rng = np.random.default_rng(seed)
+        self.rng, self.time = np.random.default_rng(seed), 0
         self.agents = self.possible_agents[:: -1 if self.reverse else 1]
         return self.observe()
 
@@ -33,8 +33,9 @@ class Chargers(ParallelEnv):
         users = np.bincount(self.applied[-1], minlength=1 + self.chargers)
         rewards = {name: float(action > 0 and users[action] == 1) for name, action in actions.items()}
         observations, infos = self.observe()
-        ends = dict.fromkeys(self.agents, False)
-        return observations, rewards, ends, ends, infos | {"clashes": int((users[1:] > 1).sum())}
+        self.time += 1
+        ends = dict.fromkeys(self.agents, False), dict.fromkeys(self.agents, self.time == self.length)
+        return observations, rewards, *ends, infos | {"clashes": int((users[1:] > 1).sum())}
 
     def observe(self):
         mask = {} if self.masked is None else {"action_mask": np.arange(1 + self.chargers) != self.masked}

@@ -245,7 +245,7 @@ def test_array_config_accepts_callback_factories() -> None:
     small("PPOArrays").callbacks(lambda: ConflictResolution("max_min")).validate()
 
 
-def test_conflict_resolution_requires_the_built_in_allocation_environment() -> None:
+def test_conflict_resolution_requires_claims_in_another_environment() -> None:
     """Uses a custom environment with RLlib's default env runner."""
 
     class Other(MultiAgentEnv):
@@ -256,9 +256,7 @@ def test_conflict_resolution_requires_the_built_in_allocation_environment() -> N
 
     config = small("PPO").environment(Other)
     config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
-    with pytest.raises(
-        ConfigurationError, match=r"requires the built-in allocation environment .* got Other"
-    ):
+    with pytest.raises(ConfigurationError, match=r"needs to know what an action claims"):
         MultiAgentEnvRunner(config=config)
 
 

@@ -2,6 +2,7 @@
 
 import json
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,7 @@ from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.models import load_policy
 from camac_dra.rllib import (
     APPOArrays,
+    ConflictResolution,
     ObservationScaling,
     PPOArrays,
     PPOAuctions,
@@ -35,6 +37,7 @@ from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.third_party import differently_flattened
 from camac_dra.run import main
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
+from tests.environment.chargers import CLAIMS, Chargers, claims
 from tests.environment.drifters import Drifters, first_heard
 from tests.environment.rllib_apis import TWO, Matching, Scripted
 from tests.notebook import Lamps
@@ -334,3 +337,19 @@ def test_pettingzoo_class_trains_with_its_keyword_arguments(build: Build, tmp_pa
     save_policies(algorithm, tmp_path / "saved")
     table = camac_dra.open_run(tmp_path / "saved", trust=True).evaluate({"training.evaluation_episodes": 2})
     assert table.loc["trained", "return_per_agent.estimate"] == 15
+
+
+def test_callback_sets_the_resolver_of_a_scripts_claims(build: Build, tmp_path: Path) -> None:
+    config = script(PPOArrays, Chargers, length=4).multi_agent(
+        policies={"p0"}, policy_mapping_fn=lambda *_, **__: "p0"
+    )
+    config.callbacks(partial(ConflictResolution, "priority"))
+    with pytest.raises(ConfigurationError, match="needs to know what an action claims"):
+        ArrayEnvRunner(config=config)
+    algorithm = build(config.claims(claims, weights={"car_1": 2}))
+    conflicts = algorithm.train()["env_runners"]["conflicts"]
+    assert conflicts["gave_way"]["car_1"] == 0 < min(conflicts["gave_way"]["car_0"], conflicts["rate"])
+    assert conflicts["fairness"] < 1
+    save_policies(algorithm, tmp_path / "saved")
+    problem = camac_dra.open_run(tmp_path / "saved", trust=True).config.environment
+    assert (problem.claims, problem.mechanism, problem.weights) == (CLAIMS, "priority", {"car_1": 2})

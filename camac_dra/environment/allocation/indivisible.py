@@ -7,7 +7,7 @@ Axes: N agents, R resources.
 """
 
 import math
-from collections import ChainMap, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
@@ -22,10 +22,10 @@ from camac_dra.utils.schema.resolver import Resolver
 
 _SLACK = 1.0 + 1e-9  # for rounding errors in sums
 _DECIMALS = 9  # of a granted share, so that rounding errors break no tie
-_GRANTED = object()  # marks the part of a resource that a user's resolver hands out
 
 type Claim = Mapping[Hashable, float]  # amounts by resource
 type Claims = Mapping[int, Claim]  # by agent index
+type Load = defaultdict[Hashable, float]
 
 
 @dataclass
@@ -67,11 +67,10 @@ class Contest:
             alone = {agent: self.claims[agent]}
             return bool(shares[agent] or _least_share(self._grants(mechanism, alone)[agent], alone[agent]))
 
-        claims = {agent: {**claim, **_as_granted(claim)} for agent, claim in self.claims.items()}
-        limits = ChainMap(_as_granted(total_of(grants.values())), self.capacity)  # type: ignore[arg-type]
-        return _Admission(claims, limits, self.fallback, is_allowed).losers(
-            self._line(lambda agent: -shares[agent])
-        )
+        line = self._line(lambda agent: -shares[agent])
+        return _Admission(
+            self.claims, self.capacity, self.fallback, total_of(grants.values()), is_allowed
+        ).losers(line)
 
     def _line_of(self, strategy: str) -> list[int]:
         """Return the agents in the order in which a built-in mechanism would meet their claims in full."""
@@ -146,13 +145,15 @@ class Contest:
 
 @dataclass
 class _Admission:
-    """Lets agents go ahead while their claims fit."""
+    """Lets agents go ahead while their claims fit the ``capacity``, and any resolver's total ``grants``."""
 
     claims: Claims
     capacity: Claim
     fallback: Callable[[int], Claim]
+    grants: Claim | None = None
     is_allowed: Callable[[int], bool] = lambda agent: True
-    _load: defaultdict[Hashable, float] = field(default_factory=lambda: defaultdict(float))
+    _won: Load = field(default_factory=lambda: defaultdict(float))  # by the agents that go ahead
+    _held: Load = field(default_factory=lambda: defaultdict(float))  # by the losers' fallback claims
 
     def losers(self, line: list[int]) -> Collection[int]:
         """Serve the agents in ``line``, and return those that give way."""
@@ -164,25 +165,27 @@ class _Admission:
         return held.keys()
 
     def _admit(self, agent: int) -> bool:
-        claim = self.claims[agent]
-        fits = all(self._fits(resource, amount) for resource, amount in claim.items())
-        if goes_ahead := fits and self.is_allowed(agent):
-            _add(self._load, claim)
+        for resource, amount in self.claims[agent].items():
+            is_granted = self.grants is None or self._won[resource] + amount <= self.grants[resource] * _SLACK
+            if not (is_granted and self._fits(resource, amount)):
+                return False
+        if goes_ahead := self.is_allowed(agent):
+            _add(self._won, self.claims[agent])
         return goes_ahead
 
     def _fits(self, resource: Hashable, amount: float = 0.0) -> bool:
-        return self._load[resource] + amount <= self.capacity[resource] * _SLACK
+        return self._won[resource] + self._held[resource] + amount <= self.capacity[resource] * _SLACK
 
     def _displace(self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]]) -> None:
         """Make room for the losers' ``held`` claims. The last winners in line become losers too."""
         rivals = {resource: reversed(agents) for resource, agents in claimants.items()}
         pending = list(held.values())
         for claim in pending:
-            _add(self._load, claim)
+            _add(self._held, claim)
             for resource in claim:
                 winners = (agent for agent in rivals.get(resource, ()) if agent not in held)
                 while not self._fits(resource) and (winner := next(winners, None)) is not None:
-                    _add(self._load, self.claims[winner], -1.0)
+                    _add(self._won, self.claims[winner], -1.0)
                     held[winner] = self.fallback(winner)
                     pending.append(held[winner])
 
@@ -193,16 +196,16 @@ class _Admission:
         while line:
             if (agent := line.popleft()) not in held:
                 continue
-            _add(self._load, held[agent], -1.0)
+            _add(self._held, held[agent], -1.0)
             if self._admit(agent):
                 line.extend(other for resource in held.pop(agent) for other in claimants[resource])
             else:
-                _add(self._load, held[agent])
+                _add(self._held, held[agent])
 
 
 def total_of(claims: Iterable[Claim]) -> Claim:
     """Return the sum of the ``claims`` on each resource."""
-    total: defaultdict[Hashable, float] = defaultdict(float)
+    total: Load = defaultdict(float)
     for claim in claims:
         _add(total, claim)
     return total
@@ -222,14 +225,10 @@ def _claimants(agents: Iterable[int], claims: Claims) -> defaultdict[Hashable, l
     return claimants
 
 
-def _add(load: defaultdict[Hashable, float], claim: Claim, sign: float = 1.0) -> None:
+def _add(load: Load, claim: Claim, sign: float = 1.0) -> None:
     for resource, amount in claim.items():
         load[resource] += sign * amount
 
 
 def _least_share(grant: Claim, claim: Claim) -> float:
     return round(min(grant[resource] / amount for resource, amount in claim.items()), _DECIMALS)
-
-
-def _as_granted(claim: Claim) -> dict[Hashable, float]:
-    return {(_GRANTED, resource): amount for resource, amount in claim.items()}

@@ -104,7 +104,7 @@ class Instance(CheckedEnvironment):
             super().__init__(env, self.spaces, recipe.max_steps, recipe.neighbours)
             for _ in range(earlier_resets):
                 super().reset(seed or 0)
-        self._referee = recipe.rules and Referee(recipe.rules, simulator, self.spaces)
+        self._referee = None if recipe.rules is None else Referee(recipe.rules, simulator, self.spaces)
         self.yielded: Mapping[int, Any] = {}
         env_class = type(getattr(env, "unwrapped", env))
         Instance._classes.add(env_class)
