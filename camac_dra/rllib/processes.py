@@ -39,8 +39,6 @@ from camac_dra.utils.schema import Config, TrainingConfig
 
 RELEASE_TIMEOUT = 10.0  # seconds for ended processes to release their cores; a suspended one takes 5
 
-logger = logging.getLogger(__name__)
-
 
 class AlgorithmProcesses:
     """One RLlib algorithm, and a watch that ends its waits for lost processes.
