@@ -9,13 +9,7 @@ from typing import Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.utils.command_line import (
-    EXIT_FAILURE,
-    SETTINGS_HELP,
-    Command,
-    option,
-    output_option,
-)
+from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, output_option
 
 OPTIONS = {
     "--scenarios": option(

@@ -16,14 +16,7 @@ from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.persistence.stores import is_url
-from camac_dra.utils.command_line import (
-    EXIT_SIGNAL_BASE,
-    SETTINGS_HELP,
-    Command,
-    flag,
-    option,
-    output_option,
-)
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, output_option
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError

@@ -27,11 +27,7 @@ from camac_dra.models.deciding import (
 from camac_dra.models.distributions import ActionDistribution
 from camac_dra.models.layers import RecurrentTorso
 from camac_dra.models.neighbour_inputs import rows_of_agent, rows_of_team
-from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
-    EntityScaler,
-    ObservationScaler,
-    ReturnScaler,
-)
+from camac_dra.models.scaling import EntityScaler, ObservationScaler, ReturnScaler  # noqa: F401 (pickles of released versions look for them here)
 from camac_dra.models.stacking import (
     acting_structure,
     can_stack,

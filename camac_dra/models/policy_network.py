@@ -11,13 +11,7 @@ from camac_dra.models.base import BaseModel
 from camac_dra.models.checkpoints import TrainedPolicy
 from camac_dra.models.distributions import CategoricalHead, make_action_head
 from camac_dra.models.files import load_weights
-from camac_dra.models.layers import (
-    MLP,
-    POLICY_GAIN,
-    Seed,
-    linear,
-    make_generator,
-)
+from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, linear, make_generator
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.models.value_networks import ValueNetwork

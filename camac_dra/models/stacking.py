@@ -13,13 +13,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.actor import Actor
-from camac_dra.models.layers import (
-    ACTIVATIONS,
-    MLP,
-    RecurrentTorso,
-    ResourceTorso,
-    _LinearByResource,
-)
+from camac_dra.models.layers import ACTIVATIONS, MLP, RecurrentTorso, ResourceTorso, _LinearByResource
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 
 ACTING_PARTS = ("observation_scaler", "torso", "output")

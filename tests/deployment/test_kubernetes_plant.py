@@ -26,14 +26,7 @@ from tests.coordination.small_plants import problem
 from tests.deadlines import shifting
 from tests.deployment.kubernetes_day import POD, Auditor, Event, Findings, kubernetes_day
 from tests.deployment.kubernetes_plants import Start, cpu_quota, decide_until
-from tests.deployment.kubernetes_teams import (
-    ACCOUNT,
-    MANIFEST,
-    SUCCEEDED,
-    Team,
-    cores,
-    pod_spec,
-)
+from tests.deployment.kubernetes_teams import ACCOUNT, MANIFEST, SUCCEEDED, Team, cores, pod_spec
 from tests.real_kubernetes import eventually
 
 

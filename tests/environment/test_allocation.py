@@ -3,12 +3,7 @@
 import numpy as np
 import pytest
 
-from camac_dra.environment.allocation import (
-    STRATEGIES,
-    allocate,
-    get_mechanism,
-    is_deterministic,
-)
+from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism, is_deterministic
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.serving import in_whole_units
 from camac_dra.utils.errors import AllocationError

@@ -13,14 +13,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.environment import VectorEnvironment
-from camac_dra.models import (
-    AttentionNetwork,
-    BaseModel,
-    DQNAgent,
-    PolicyNetwork,
-    load_model,
-    load_policy,
-)
+from camac_dra.models import AttentionNetwork, BaseModel, DQNAgent, PolicyNetwork, load_model, load_policy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.policy_loading import RecordedPolicy, saved_config

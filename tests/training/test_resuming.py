@@ -18,10 +18,7 @@ from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import (
-    CheckpointError,
-    ConfigurationError,
-)
+from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.deadlines import shifting
 from tests.training.small_runs import (

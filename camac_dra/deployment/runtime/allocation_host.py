@@ -11,13 +11,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.coordination.agreement import (
-    OBJECTIVES,
-    TOPIC,
-    CommunicationCost,
-    Negotiator,
-    play_together,
-)
+from camac_dra.coordination.agreement import OBJECTIVES, TOPIC, CommunicationCost, Negotiator, play_together
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant_state import PlantState
 from camac_dra.coordination.state_sync import StateSync

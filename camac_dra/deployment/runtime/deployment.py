@@ -34,13 +34,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.tasks.priced import at_once_rule
-from camac_dra.utils.errors import (
-    AgentError,
-    FleetError,
-    PlantError,
-    check_instance,
-    check_one_of,
-)
+from camac_dra.utils.errors import AgentError, FleetError, PlantError, check_instance, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.observations import observer_spec
 

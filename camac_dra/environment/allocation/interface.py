@@ -12,13 +12,7 @@ from numpy.typing import ArrayLike
 
 from camac_dra.environment.allocation.claims import ClaimMechanism, Names
 from camac_dra.environment.allocation.custom import CustomMechanism
-from camac_dra.environment.allocation.filling import (
-    drf,
-    equal,
-    max_min,
-    proportional,
-    weighted_max_min,
-)
+from camac_dra.environment.allocation.filling import drf, equal, max_min, proportional, weighted_max_min
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.proportional_fairness import proportional_fair
 from camac_dra.environment.allocation.serving import first_come, highest_bid, priority, weighted_random, whole

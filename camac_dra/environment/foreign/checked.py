@@ -25,12 +25,7 @@ from camac_dra.environment.foreign.gymnasium_envs import (
     DictEnvironment,
     GymnasiumEnvironment,
 )
-from camac_dra.environment.foreign.mask_sources import (
-    MASK_METHODS,
-    agent_part,
-    as_mask,
-    mask_entries,
-)
+from camac_dra.environment.foreign.mask_sources import MASK_METHODS, agent_part, as_mask, mask_entries
 from camac_dra.environment.foreign.named_neighbours import NeighbourReader, NeighbourSource
 from camac_dra.environment.foreign.seeding import OwnGenerators
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces

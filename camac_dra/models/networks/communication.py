@@ -11,14 +11,7 @@ from torch.nn import functional
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import EntityModel
 from camac_dra.models.deciding import Audience, Decider, Heard, Prepared
-from camac_dra.models.layers import (
-    HIDDEN_GAIN,
-    MLP,
-    Seed,
-    linear,
-    make_generator,
-    split_entities,
-)
+from camac_dra.models.layers import HIDDEN_GAIN, MLP, Seed, linear, make_generator, split_entities
 from camac_dra.models.networks.attention import attend_once
 from camac_dra.utils.errors import ConfigurationError, check_integer
 

@@ -31,12 +31,7 @@ from camac_dra.utils.schema.base import (
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.schema.environment import SUM_OVER_RESOURCES, EnvironmentConfig, Mechanism
 from camac_dra.utils.schema.foreign import ALL_FOREIGN, GRAPH_SETTINGS, NEIGHBOUR_SETTINGS, RESOLVER_SETTINGS
-from camac_dra.utils.schema.model import (
-    ENTITY_MODELS,
-    KNOWN_MODELS,
-    ModelConfig,
-    required_settings,
-)
+from camac_dra.utils.schema.model import ENTITY_MODELS, KNOWN_MODELS, ModelConfig, required_settings
 from camac_dra.utils.schema.observations import DEADLINE_OBSERVERS
 from camac_dra.utils.schema.training import TrainingConfig
 

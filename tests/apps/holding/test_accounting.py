@@ -20,14 +20,7 @@ from camac_dra.apps.holding.schedulers.squeue import collect_jobs
 from camac_dra.apps.holding.schedulers.suspension import PATIENCE, RESUMED
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.utils.errors import ConfigurationError
-from tests.apps.holding.fakes import (
-    FALLING,
-    HOUR,
-    FakeScheduler,
-    decide_here,
-    held_job,
-    write_falling_prices,
-)
+from tests.apps.holding.fakes import FALLING, HOUR, FakeScheduler, decide_here, held_job, write_falling_prices
 from tests.apps.holding.test_controller import at, released, results
 from tests.apps.holding.test_squeue import HELD
 from tests.coordination.small_plants import serving

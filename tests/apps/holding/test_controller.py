@@ -13,15 +13,7 @@ from camac_dra.apps.holding.deployment.report import Report
 from camac_dra.apps.holding.schedulers.scheduler import JobState, Listing
 from camac_dra.coordination.live_price import Fault, NoPrice
 from camac_dra.utils.errors import ConfigurationError
-from tests.apps.holding.fakes import (
-    FALLING,
-    HOUR,
-    START,
-    FakeScheduler,
-    decide_here,
-    held_job,
-    published,
-)
+from tests.apps.holding.fakes import FALLING, HOUR, START, FakeScheduler, decide_here, held_job, published
 
 STALE = NoPrice(Fault.STALE, "prices.csv is old")
 

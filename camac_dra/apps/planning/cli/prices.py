@@ -16,12 +16,7 @@ from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
-from camac_dra.tables.prices.time_zones import (
-    check_zone,
-    demand_zone,
-    iana_name,
-    price_zone,
-)
+from camac_dra.tables.prices.time_zones import check_zone, demand_zone, iana_name, price_zone
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 

@@ -14,13 +14,7 @@ from functools import partial
 
 import numpy as np
 
-from camac_dra.deployment.plants.kubernetes.api import (
-    Api,
-    ForbiddenError,
-    Object,
-    in_parallel,
-    path_of,
-)
+from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Object, in_parallel, path_of
 from camac_dra.deployment.plants.kubernetes.quotas import (
     RECOUNT,
     RENEWED,

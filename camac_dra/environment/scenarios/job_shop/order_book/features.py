@@ -14,12 +14,7 @@ import numpy as np
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.scenarios.job_shop.events import Floor, options_of
 from camac_dra.environment.scenarios.job_shop.order_book.auctions import round_of
-from camac_dra.environment.scenarios.job_shop.order_book.survey import (
-    RESERVE,
-    TINY,
-    Book,
-    busy_time,
-)
+from camac_dra.environment.scenarios.job_shop.order_book.survey import RESERVE, TINY, Book, busy_time
 from camac_dra.utils.compilation import compiled, inlined
 from camac_dra.utils.shop import NO_FAMILY
 

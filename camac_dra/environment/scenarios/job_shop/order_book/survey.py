@@ -11,12 +11,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from camac_dra.environment.dynamics import World
-from camac_dra.environment.scenarios.job_shop.events import (
-    Floor,
-    next_options,
-    options_of,
-    setup_after,
-)
+from camac_dra.environment.scenarios.job_shop.events import Floor, next_options, options_of, setup_after
 from camac_dra.utils.compilation import inlined
 
 RESERVE = -1  # in place of an order: the machine's own bid for staying idle
