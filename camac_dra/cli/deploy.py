@@ -258,10 +258,7 @@ def _write_results(
 
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
-    """Build the configuration and the deployment request from the options of the ``deploy`` command.
-
-    The `Request` says how to run the deployment, such as which checkpoint to load and for how many steps.
-    """
+    """Build the configuration and the deployment request from the options of the ``deploy`` command."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, refuse_allocation_options
     from camac_dra.deployment.runtime.loop import Options
@@ -330,10 +327,7 @@ def format_learned_line(deployed: Deployed) -> str:
 
 
 def deployment_exit_code(deployed: Deployed) -> int:
-    """Return the process exit code for a finished deployment.
-
-    If the deployment ended with an error, that error is raised again instead.
-    """
+    """Return the exit code of a finished deployment, or raise the error that ended it."""
     if deployed.failure is not None:
         raise deployed.failure
     return EXIT_SIGNAL_BASE + deployed.signal_number if deployed.signal_number else 0

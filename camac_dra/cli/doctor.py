@@ -110,10 +110,7 @@ def check_packages() -> Check:
 
 
 def check_cores(workers: int, torch_threads: int) -> Check:
-    """Check that the main process and the workers have enough CPU cores for their torch threads.
-
-    Training is very slow when there are more threads than cores.
-    """
+    """Check that all processes have cores for their torch threads. With fewer, training is very slow."""
     cores = available_cores()
     found = f"{cores} available; workers: {workers}; threads per process: {torch_threads}"
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
@@ -147,10 +144,7 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check that enough shared memory is free for Ray's object store.
-
-    If too little is free, Ray stores objects on disk, which is slow.
-    """
+    """Check that Ray's object store has enough shared memory, without which it uses the slow disk."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = (
@@ -208,10 +202,7 @@ def check_running_rays() -> Check:
 
 
 def _default_auth_mode(server: str) -> str:
-    """Return the authentication mode that a Ray server executable uses by default.
-
-    The default is ``token`` in Ray 2.61 and later, and ``disabled`` in earlier versions.
-    """
+    """Return the default authentication mode of a Ray server executable: ``token`` from Ray 2.61 on."""
     for folder in Path(server).parents:
         for distribution in importlib.metadata.distributions(name="ray", path=[str(folder)]):
             return "token" if Version(distribution.version).release >= (2, 61) else "disabled"

@@ -14,10 +14,7 @@ _WEB_ADDRESS = re.compile(r"(?i)([\w.-]+[=:])*https?://")  # also --price=URL an
 
 
 def print_location(folder: Path, url: str | None = None) -> None:
-    """Print the path of the results and the name of the host that stores them.
-
-    The host name is included because the user may be reading the output on another machine.
-    """
+    """Print the path of the results with its host, since the user may be reading on another machine."""
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")

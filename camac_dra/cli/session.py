@@ -26,10 +26,7 @@ if TYPE_CHECKING:
 
 
 def prepare_session(*, quiet: bool) -> Display:
-    """Prepare this process to run a command, and return a progress display.
-
-    The preparation includes importing torch.
-    """
+    """Prepare this process to run a command, which imports torch, and return a progress display."""
     os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray must only start explicitly
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # idle threads sleep instead of spinning
     if not quiet:
@@ -43,11 +40,7 @@ def prepare_session(*, quiet: bool) -> Display:
 
 
 def cluster_address(args: argparse.Namespace) -> str | None:
-    """Return the address of the Ray cluster to connect to, or None if there is none.
-
-    The ``--address`` option takes precedence. Without it, a process that runs inside a Ray job uses the
-    address of that job's cluster.
-    """
+    """Return ``--address``, or else the cluster of the Ray job that this process runs in, if any."""
     return args.address or job_address()
 
 
@@ -87,11 +80,9 @@ def uses_stored_config(args: argparse.Namespace) -> bool:
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
-    """Return the checkpoint folder and the configuration that the command-line options select.
+    """Return the checkpoint folder, if any, and the configuration that the options select.
 
-    The folder is None if ``--checkpoint`` is not given. The configuration saved in the checkpoint is used by
-    default. If there is no checkpoint, or if ``--config`` or ``--size`` is given, the configuration is built
-    from the options instead.
+    A checkpoint's saved configuration applies unless ``--config`` or ``--size`` is given.
 
     Raises:
         ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.

@@ -88,10 +88,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def run_training(experiment: Experiment, display: Display) -> int:
-    """Run the training, and return the exit code.
-
-    If training is interrupted, this function prints a shell command with which the user can continue the run.
-    """
+    """Train and return the exit code. If interrupted, print the command that resumes the run."""
     from camac_dra.training.training_loop import Status
 
     print_data_notes(experiment.config, trains=True)

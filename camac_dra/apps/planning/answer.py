@@ -152,8 +152,7 @@ def plan_resource(
 ) -> ResourcePlan:
     """Compute the required capacity, waiting times and savings for one resource.
 
-    ``has_deadlines`` is true if the user specified how long work may wait, with the ``--patience`` option.
-    If it is false, the plan also lists the capacity required for each of a few typical deadlines.
+    Unless the user gave ``--patience`` (``has_deadlines``), the plan also covers a few typical deadlines.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
@@ -218,13 +217,9 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
 def _compare_sharing_rules(
     pausable: PausableWork, question: Question, progress: StageProgress
 ) -> tuple[dict[str, Need], dict[str, float]]:
-    """Compare the rules for sharing capacity between teams, and return two dictionaries keyed by rule name.
+    """Return each sharing rule's required capacity, and its share of value on time in a shortage.
 
-    The first holds the capacity that each rule needs to meet the service level.
-
-    The second shows how well each rule copes with a shortage. The last third of the workload is simulated
-    with a capacity that only equals its mean demand. The entry is the value of the work finished on time,
-    divided by the value of all the simulated work.
+    A shortage is the last third of the workload, at a capacity equal to its mean demand.
     """
     recent = _held_out_work(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
@@ -243,10 +238,7 @@ def _compare_sharing_rules(
 
 
 def _held_out_work(work: Work) -> Work:
-    """Return the last third of the workload, on which the rules for sharing capacity are scored.
-
-    One of these rules is a learned bidding policy, which is trained only on the first two thirds.
-    """
+    """Return the last third of the workload, on which the learned bidding policy is not trained."""
     return replace(work, amounts=work.amounts[round(TRAINING_FRACTION * len(work.amounts)) :])
 
 
@@ -276,10 +268,7 @@ def _capacity_after_growth(simulator: Simulator, need: Need, enough: float, perc
 
 
 def _reduce_capacity(simulator: Simulator, need: Need) -> float:
-    """Return a capacity slightly below the required capacity.
-
-    The result is rounded down if the workload consists of jobs whose sizes are all integers.
-    """
+    """Return slightly less than the required capacity, rounded down if all job sizes are integers."""
     units = _REDUCED_FRACTION * (need.enough or math.inf)
     return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
 

@@ -200,12 +200,7 @@ def _schedule(
 ) -> int:
     """Advance the scheduler to the time ``until``, list the jobs that start in ``started``, and count them.
 
-    Each iteration of the loop handles one event: a job ends, arrives or starts. If no event is due, the
-    clock advances. If the oldest waiting job does not fit, a future start time is reserved for it.
-
-    ``running`` is a heap of the running jobs, ordered by actual end time. The heaps ``before`` and ``after``
-    hold the times at which these jobs reach their time limits. Times up to the reserved start are in
-    ``before``, and later times are in ``after``.
+    ``running`` is a heap of the running jobs by actual end time. See `_reserve` for ``before`` and ``after``.
     """
     now = state["now"]
     arrived = state["arrived"]
@@ -254,10 +249,7 @@ def _schedule(
 
 @compiled
 def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
-    """Record ``oldest`` as the oldest waiting job that has the same size and time limit as ``job``.
-
-    The value is stored in ``job``'s leaf of the k-d tree ``queue``, and the leaf's ancestors are updated.
-    """
+    """Record the ``oldest`` waiting job in ``job``'s leaf of the k-d tree, and update its ancestors."""
     node = job["leaf"]
     size = _NONE if oldest == _NONE else job["size"]
     limit = np.inf if oldest == _NONE else job["limit"]
@@ -279,11 +271,7 @@ def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
 def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window: float) -> int:
     """Return the oldest job that can skip the queue without delaying the first job in the queue.
 
-    The first job is waiting for a reserved start time, which is ``window`` from now. Once it starts, it will
-    leave ``spare`` units of capacity unused.
-
-    A job can skip the queue only if it fits into ``free``, the capacity available now. In addition, its time
-    limit must be at most ``window``, or its size must be at most ``spare``.
+    ``free`` units are available now. The first job starts ``window`` from now, and leaves ``spare`` unused.
     """
     best = _NONE
     node = 1
@@ -312,11 +300,8 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 def _allocate(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
     """Allocate ``grains`` units of capacity to a job that will release them by the time ``until``.
 
-    The future release is pushed onto a heap. It goes to ``before`` if ``until`` is no later than the start
-    time reserved for the oldest waiting job, and to ``after`` otherwise.
-
     When the job finishes, call this again with ``grains`` negated. Entries cannot be deleted from the middle
-    of a heap, so the negative entry is added to cancel the positive one.
+    of a heap, so the negative entry cancels the positive one.
     """
     state["free"] -= grains
     if not state["changes_left"]:
@@ -358,12 +343,7 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Move the smallest key from the heap ``source`` to ``target``, and return that key's total value.
-
-    Several entries may have this key. They are merged into a single entry by adding up their values. If the
-    total is zero, nothing is pushed to ``target``. The key is negated as it moves, because the two heaps sort
-    in opposite directions.
-    """
+    """Move all entries with the smallest key to ``target`` as one, key negated; return their total value."""
     key = source[1]["key"]
     grains = 0
     while source[0]["value"] and source[1]["key"] == key:
@@ -376,10 +356,7 @@ def _move_top(source: np.ndarray, target: np.ndarray) -> int:
 
 @compiled
 def _push(heap: np.ndarray, key: float, value: int) -> None:
-    """Add an entry to a min-heap.
-
-    The heap's length is stored in the ``value`` field of ``heap[0]``, and the top of the heap is ``heap[1]``.
-    """
+    """Add an entry to a min-heap, whose length is ``heap[0]["value"]`` and whose top is ``heap[1]``."""
     index = heap[0]["value"] + 1
     heap[0]["value"] = index
     while index > 1 and heap[index // 2]["key"] > key:

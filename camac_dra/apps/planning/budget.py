@@ -12,11 +12,7 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
-    """Return the report's headline for a budget plan, as a list of lines and a closing clause.
-
-    There are one or two lines, such as "A budget of ... is enough". The clause, such as "if all teams share
-    it", is meant to be appended to the last line.
-    """
+    """Return the one or two lines of a budget plan's headline, and a clause that continues the last."""
     single_team = len(case.teams) == 1
     clause = "to cover this spending" if single_team else "if all teams share it"
     if not case.quotas_guessed:

@@ -101,10 +101,7 @@ def _smallest_passing(grid: np.ndarray, passes: Callable[[float], bool], monoton
 
 
 def _index_after_last_failure(grid: np.ndarray, passes: Callable[[float], bool], monotone: bool) -> int:
-    """Return the index in ``grid`` from which ``passes`` is true for every remaining capacity.
-
-    The result is ``len(grid)`` if ``passes`` is false for the last capacity.
-    """
+    """Return the index from which every capacity in ``grid`` passes; ``len(grid)`` if the last fails."""
     if monotone:
         return bisect_left(grid, True, key=passes)
     return next((index + 1 for index in reversed(range(len(grid))) if not passes(grid[index])), 0)

@@ -96,10 +96,7 @@ class Costs:
 
 @dataclass(frozen=True)
 class Derived:
-    """Optional inputs to a generated configuration: training schedule, prices, costs and time zone.
-
-    These are derived from the deadlines, the prices and the time zone that go with the demand table.
-    """
+    """Optional inputs to a generated configuration, derived from deadlines, prices and the time zone."""
 
     schedule: Schedule | None = None  # None: the default for work without deadlines
     prices: Prices | None = None
@@ -146,9 +143,7 @@ class NewFiles:
     ) -> None:
         """Write the YAML configuration and its trace files, keeping none of them if any write fails.
 
-        ``known`` holds environment settings whose values are already available, such as ``resource_limits``.
-        They are used instead of guesses or defaults. ``derived`` holds the settings that were computed from
-        deadlines and prices. Both arguments are passed to `configuration`.
+        ``known`` and ``derived`` are as in `configuration`.
         """
         traces = {self.trace: demand.trace()}
         price = None
@@ -168,11 +163,7 @@ class NewFiles:
 def describe_ambiguities(
     demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
 ) -> Iterator[str]:
-    """Yield lines of text that tell the user how to resolve each uncertain choice of column.
-
-    A choice is uncertain if, for example, two columns are about equally likely to name the agents. For each
-    such choice, yield a message that lists the alternatives, and then one ``init`` command per alternative.
-    """
+    """Yield each uncertain choice of column, followed by an ``init`` command for each alternative."""
     for role, names in demand.close.items():
         others = as_options(replace(columns, **{role: None}))
         arguments = ["init", source, *others, *extra_options, "--output", "FILE.yaml", f"--{role}"]

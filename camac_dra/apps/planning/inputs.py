@@ -85,10 +85,7 @@ class Case:
 
 
 def resolve_example(source: Source) -> Source:
-    """Expand the name of a built-in example into its files and options; return other sources unchanged.
-
-    Options that the user set take precedence over the example's options.
-    """
+    """Expand a built-in example's name into its files and options. The user's own options take precedence."""
     if source.file not in EXAMPLES or Path(source.file).exists():
         return source
     example = EXAMPLES[source.file]
@@ -113,10 +110,7 @@ class WorkloadOptions:
 
 
 def column_selection(source: Source) -> Columns:
-    """Return the user's choice of columns to read from the demand table.
-
-    If ``--quotas`` names a column rather than an existing file, that column is included.
-    """
+    """Return the user's choice of columns, including ``--quotas`` unless that names an existing file."""
     in_column = source.quotas is not None and not Path(source.quotas).exists()
     return replace(source.columns, quota=source.quotas if in_column else None)
 
@@ -219,9 +213,7 @@ def load_demand(source: Source) -> Demand:
 
 
 def build_case(demand: Demand, source: Source) -> Case:
-    """Convert a demand table into simulator inputs for each resource.
-
-    The inputs are the workload in each step and, if the table is a job log, the individual jobs.
+    """Convert a demand table into each resource's workload by step and, for a job log, its jobs.
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
@@ -274,11 +266,7 @@ def _with_default_step(source: Source) -> Source:
 def _patience_notes(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
-    """Yield notes for the user on how the step length affects the deadlines given with ``--patience``.
-
-    ``deadline`` (N,) holds each agent's exact deadline, in fractional steps. ``steps`` (N,) holds the same
-    deadlines rounded to whole steps.
-    """
+    """Yield notes on how ``--patience`` was rounded, from ``deadline`` (N,) to whole ``steps`` (N,)."""
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
     step = format_step(demand.step_seconds)
@@ -309,10 +297,7 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
 
 
 def _power_scales(demand: Demand) -> np.ndarray:
-    """Return the factors (R,) that convert each resource's energy per step to power in kW.
-
-    The factors are all 1 unless the table's rows are energy sessions, such as EV charging.
-    """
+    """Return the factors (R,) from energy per step to kW; all 1 unless the rows are energy sessions."""
     if not demand.sessions or demand.step_seconds is None:
         return np.ones(len(demand.resources))
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
@@ -321,10 +306,7 @@ def _power_scales(demand: Demand) -> np.ndarray:
 def _build_work(
     resource_demand: np.ndarray, workload: WorkloadOptions, quotas: np.ndarray | None, week: int
 ) -> Work:
-    """Return the workload of the agents with nonzero demand in ``resource_demand`` (T, N).
-
-    If ``quotas`` is None, each team's quota is its peak demand.
-    """
+    """Return the workload of the agents with any demand (T, N). Quotas default to the teams' peaks."""
     if quotas is None:
         quotas = np.array(
             [
@@ -371,10 +353,7 @@ def _build_jobs(
 
 
 def _steps_per_week(demand: Demand) -> int:
-    """Return the number of steps per week.
-
-    If the duration of a step is unknown, the whole demand table counts as one week.
-    """
+    """Return the number of steps per week. A table of unknown step length counts as one week."""
     seconds = demand.step_seconds
     return len(demand.times) if seconds is None else max(1, round(SECONDS["w"] / seconds))
 
@@ -382,11 +361,7 @@ def _steps_per_week(demand: Demand) -> int:
 def _parse_per_agent(
     option: str, text: str | None, names: Sequence[set[str]], parse: Callable[[str], float]
 ) -> np.ndarray:
-    """Parse an option into one value per agent (N,); every value is 1 if the option is not given.
-
-    ``text`` holds one value for all agents (``4h``), a value for each name (``large=12h,small=1h``), or
-    values for some names and a default for the other agents (``large=12h,1h``).
-    """
+    """Parse ``4h``, ``large=12h,small=1h`` or ``large=12h,1h`` into a value per agent (N,), by default 1."""
     parsed = np.ones(len(names))
     valid_names = sorted(set.union(*names))
     missing = np.full(len(names), text is not None)

@@ -121,10 +121,7 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
 
 
 def _wait_section(case: Case, result: ResourcePlan) -> PageSection:
-    """Return a report section that compares each team's mean wait today with its wait in a shared pool.
-
-    The teams whose wait improves the most are listed first.
-    """
+    """Return the section on each team's mean wait today and in a pool, largest improvement first."""
     steps = np.stack([result.current_outcome.total_waits[0], result.pooled_outcome.total_waits[0]])  # (2, K)
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
     order = np.argsort(waits[1] - waits[0], kind="stable")

@@ -14,10 +14,7 @@ _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 
 
 
 def format_number(value: float | None) -> str:
-    """Format a number for the report.
-
-    None is formatted as "never". It stands for a target that cannot be met at any capacity.
-    """
+    """Format a number for the report. None, a target that no capacity meets, becomes "never"."""
     if value is None:
         return "never"
     for size, name in _LARGE:
@@ -45,10 +42,7 @@ def format_period(case: Case) -> str:
 
 
 def unit_name(case: Case, resource: str) -> str:
-    """Return the name of a resource's unit, such as "gpus".
-
-    For a consumable resource, such as energy, the name includes a period: "kWh a day".
-    """
+    """Return a resource's unit, such as "gpus", with a period if it is consumable: "kWh a day"."""
     unit = case.units[resource]
     return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {format_period(case)}"
 
@@ -63,11 +57,7 @@ def format_amount(case: Case, resource: str, units: float) -> str:
 
 
 def format_rate(case: Case, resource: str, units: float) -> str:
-    """Convert an amount per step to a rate, and format the rate in parentheses.
-
-    For example, 2 kWh per one-hour step gives " (2 kW)". An amount in GPU-hours gives a number of GPUs. The
-    result is an empty string if the resource's unit has no corresponding rate.
-    """
+    """Format an amount per step as a rate, " (2 kW)" for 2 kWh an hour; "" if the unit has no rate."""
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds
     if not unit.level or seconds is None:

@@ -55,10 +55,7 @@ class Screen:
 
     @contextmanager
     def working(self, stages: int = 1) -> Iterator[StageProgress]:
-        """Show a progress bar while the ``with`` block runs.
-
-        In a terminal, the bar is redrawn in place and erased at the end. In a log, each update is a new line.
-        """
+        """Show a progress bar during the block: redrawn in place in a terminal, line by line in a log."""
         progress = StageProgress(stages)
         if self.progress is None:
             yield progress

@@ -148,10 +148,7 @@ def _fits(work: float, units: float) -> bool:
 
 @inlined
 def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived: np.ndarray) -> int:
-    """Add a step's arrivals to the queues, and return the number of non-empty queues.
-
-    The indices of the non-empty queues are written to ``active``.
-    """
+    """Add a step's arrivals, list the non-empty queues in ``active``, and return their number."""
     count = 0
     for index in range(len(queues)):
         queue = queues[index]
@@ -164,10 +161,7 @@ def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived:
 
 @inlined
 def _load_level(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
-    """Return the load level, which is the number of thresholds in ``loads`` that the current load exceeds.
-
-    The load is the total waiting work divided by the capacity, ``units``.
-    """
+    """Return how many thresholds in ``loads`` the ratio of waiting work to capacity exceeds."""
     load = 0
     if len(loads):
         waiting = 0.0
@@ -186,10 +180,7 @@ def _serve_from_quotas(
     ago: np.ndarray,
     cumulative: np.ndarray,
 ) -> float:
-    """Serve each team's queues from that team's quota.
-
-    Returns the total capacity used, excluding any that went to overdue work.
-    """
+    """Serve each team from its quota; return the capacity used, excluding that for overdue work."""
     used = 0.0
     start = 0
     while start < len(busy):

@@ -28,10 +28,7 @@ _MIN_THREADED_SIZE = 100_000  # steps times agents above which threading pays of
 
 @dataclass(frozen=True)
 class WorkClasses:
-    """Agents grouped into classes by the deadline and the value of their work.
-
-    The order in which work is served depends on no other attribute of an agent.
-    """
+    """Agents grouped by the deadline and value of their work, which alone decide the order of service."""
 
     patience: np.ndarray  # (C,)
     worth: np.ndarray  # (C,)
@@ -51,10 +48,7 @@ class Work:
 
     @cached_property
     def week(self) -> np.ndarray:
-        """The week index of each step (T,).
-
-        If the final week is less than half complete, its steps are assigned to the previous week.
-        """
+        """The week index of each step (T,). A final week less than half complete joins the previous one."""
         steps = np.arange(len(self.amounts))
         last = max(0, round(len(steps) / self.steps_in_week) - 1)
         return np.minimum(steps // self.steps_in_week, last)
@@ -136,10 +130,7 @@ class Work:
 
     @cached_property
     def _by_class(self) -> Work:
-        """A simplified workload in which agents with the same deadline and value of work are merged.
-
-        All the merged agents belong to a single team.
-        """
+        """The workload as a single team, with agents of the same deadline and value of work merged."""
         classes = self.classes
         return replace(
             self,
@@ -279,11 +270,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
 def _map_capacities[Result](
     function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray
 ) -> list[Result]:
-    """Call ``function`` for each capacity, using a thread pool if the workload is large.
-
-    ``function`` also receives a `threading.Event`. The event is set after an error or Ctrl-C, to tell the
-    remaining threads to stop.
-    """
+    """Call ``function`` per capacity, in threads if the work is large. An error or Ctrl-C sets its event."""
     stop = Event()
     if len(capacities) <= 2 or work.amounts.size < _MIN_THREADED_SIZE:
         return [function(units, stop) for units in capacities]
@@ -329,12 +316,9 @@ def _simulate_capacity(
 
 
 def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
-    """Return a default history (steps, 2) for a simulation, assuming that all work is served on arrival.
+    """Return the history (steps, 2) of `_simulate_capacity` if all work is served on arrival.
 
     The simulation skips steps in which no work has to wait, so those steps keep these defaults.
-
-    The first column is the load level, which is the ratio of work to capacity, discretised. The second is
-    the priority rank at which the capacity runs out. Here it is always one past the lowest priority.
     """
     margins = np.zeros((work._arrivals.steps[-1], 2), int)
     margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))

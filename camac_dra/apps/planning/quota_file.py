@@ -82,11 +82,7 @@ def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) 
 
 
 def _select_quota_cells(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Selection]:
-    """Find the cells that hold each resource's quotas.
-
-    The cells are identified by a column heading or by row labels that name the resource. If nothing names
-    the resource, the file's only numeric column is used.
-    """
+    """Find each resource's quota cells by heading or row label, or else in the only numeric column."""
     every_row = range(len(sheet.names))
     numeric = [field for field in sheet.fields if has_numbers(field[1]) and not is_calendar(field[0])]
     numeric = numeric or [field for field in sheet.fields if has_numbers(field[1])]
@@ -118,11 +114,7 @@ def _describe_numeric(sheet: QuotaSheet, numeric: Fields) -> str:
 
 
 def _check_unambiguous(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
-    """Reject a quotas file in which two columns could each hold the quota for a single resource.
-
-    For example, a file may have both a "quota" column and a "gpus" column. The "gpus" column could be the
-    quota, but it could also be current usage. The check is skipped if there are several resources.
-    """
+    """Reject a file in which two columns, such as "quota" and "gpus", could hold one resource's quota."""
     alternatives = [
         name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading
     ]
@@ -189,10 +181,7 @@ def _quota_column(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[s
 def _select_rows(
     sheet: QuotaSheet, kinds: list[str], amounts: tuple[str, list[str]], demand: Demand, remarks: list[str]
 ) -> list[_Selection]:
-    """Select each resource's rows in a quotas file that has one row per team and resource.
-
-    ``kinds`` (J,) is the file's column of resource names.
-    """
+    """Select each resource's rows, given the file's column of resource names ``kinds`` (J,)."""
     selections = []
     unused = dict.fromkeys(filter(None, kinds))
     for resource in demand.resources:
@@ -214,10 +203,7 @@ def _select_rows(
 def _parse_quotas(
     sheet: QuotaSheet, selection: _Selection, demand: Demand, resource_index: int, remarks: list[str]
 ) -> np.ndarray:
-    """Parse a resource's quotas from the selected rows.
-
-    If a cell has a unit after its number, that unit must be compatible with the unit of the demand.
-    """
+    """Parse a resource's quotas from the selected rows, rejecting units that do not suit the demand."""
     resource = demand.resources[resource_index]
     texts = [selection.cells[row] for row in selection.rows]
     scaled = ""
@@ -246,11 +232,7 @@ def _parse_quotas(
 
 
 def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
-    """Return each row's descriptive cells (J,), such as the team's department, in lower case.
-
-    Three kinds of cell are omitted: team names, dates, and cells in the quota columns, whose headings are
-    listed in ``used``.
-    """
+    """Return each row's cells (J,) in lower case, without team names, dates and the ``used`` columns."""
     columns = [
         cells
         for heading, cells in sheet.fields

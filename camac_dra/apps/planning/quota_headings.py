@@ -71,10 +71,7 @@ def _is_metadata(heading: str, resource: str) -> bool:
 
 
 def _conflict(first: set[str], second: set[str]) -> bool:
-    """Whether two names, each given as a set of words, clearly refer to different resources.
-
-    They do if they state different resource types, units, periods or GPU models.
-    """
+    """Whether two names, as sets of words, state different resource types, units, periods or GPU models."""
     types = [_resource_types(words) for words in (first, second)]
     units, periods, models = (
         [set(filter(pattern.fullmatch, words)) for words in (first, second)]

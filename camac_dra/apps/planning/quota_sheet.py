@@ -126,10 +126,7 @@ def _texts(column: Column) -> list[str]:
 
 
 class _TeamNames:
-    """Maps team names to their spelling in the demand table.
-
-    For example, "Web" matches "web", and both "7.0" and "007" match "7".
-    """
+    """Maps team names to their spelling in the demand table: "Web" to "web", "7.0" and "007" to "7"."""
 
     def __init__(self, teams: Sequence[str]) -> None:
         self._teams = set(teams)

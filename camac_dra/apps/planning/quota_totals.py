@@ -83,18 +83,12 @@ def _stack_quotas(rows: Sequence[QuotaRow]) -> np.ndarray:
 
 
 def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
-    """Return whether each candidate sum in ``sums`` (..., R) matches the quotas in the row ``total``.
-
-    A sum must match for every resource, except resources for which ``total`` has no value.
-    """
+    """Return whether each of the ``sums`` (..., R) matches all the quotas that ``total`` states."""
     return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
 
 
 def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], min_parts: int = 1) -> bool:
-    """Whether the quotas in the rows ``parts`` add up to the quotas in the row ``total``.
-
-    The result is false if fewer than ``min_parts`` of those rows have a nonzero quota.
-    """
+    """Whether the rows ``parts``, at least ``min_parts`` of them nonzero, add up to the row ``total``."""
     if not parts:
         return False
     units = _stack_quotas(parts)
@@ -113,10 +107,7 @@ def _is_sum_of_adjacent_rows(total: QuotaRow, index: int, units: np.ndarray, min
 
 
 def _have_same_sum(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
-    """Whether the rows in ``totals`` add up to the same quotas as the rows in ``parts``.
-
-    The positions of the rows in the file do not matter.
-    """
+    """Whether the rows in ``totals`` add up to the same quotas as the rows in ``parts``."""
     return bool(totals) and _is_sum_of(QuotaRow("", _stack_quotas(totals).sum(axis=0)), parts)
 
 
@@ -152,11 +143,7 @@ def _check_total(
     kept: Sequence[QuotaRow],
     named: Sequence[QuotaRow],
 ) -> None:
-    """Reject ``total``, a row that appears to be a total, if the teams' quotas do not add up to it.
-
-    A row appears to be a total if its name is a word such as "total", or the name of a group of teams. It
-    may equal the sum over all teams, or be a subtotal for some of them.
-    """
+    """Reject a row named like a total or a group, unless it is the sum over all teams or a subtotal."""
     members = [row for row in kept if total.name.casefold() in row.labels]
     if _is_sum_of(total, kept) or _is_sum_of(total, members) or not np.nansum(total.units):
         return
@@ -178,15 +165,7 @@ def _check_total(
 
 
 def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> None:
-    """Reject the row with the largest quota if that row is probably a total rather than a team.
-
-    The row is rejected in two cases:
-
-    - Its name suggests a total, and its quota equals the sum of the other rows.
-    - It is not one of the teams with demand, and its quota exceeds the sum of the other rows.
-
-    The second case does not apply to a row with a name such as "spare", which holds unassigned capacity.
-    """
+    """Reject the row with the largest quota if that row is probably a total rather than a team."""
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
     if is_named_total(largest.name) and _is_sum_of(largest, others, min_parts=2):

@@ -97,10 +97,7 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Reject a quotas file if one of its columns lists periods that differ from the demand's period.
-
-    Only consumable resources are checked, since other quotas have no period.
-    """
+    """Reject a quotas file with a column of periods that differ from those of a consumable resource."""
     if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
@@ -123,10 +120,7 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
 
 
 def _check_known_periods(source: str, headings: Sequence[str]) -> None:
-    """Reject a heading that names an unknown period, such as "hours per term".
-
-    A heading such as "hours per team" is accepted, because "team" refers to an agent and not to a period.
-    """
+    """Reject a heading with an unknown period, such as "hours per term". "Hours per team" is accepted."""
     for heading in headings:
         period_match = _OTHER_PERIOD.search(heading)
         if (
@@ -162,10 +156,7 @@ def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Dem
 
 
 def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
-    """Whether the quota headings name a rate, such as kW, rather than an amount, such as kWh.
-
-    The result is always false if the demand table has more than one resource.
-    """
+    """Whether the headings of a single resource name a rate, such as kW, and not an amount, such as kWh."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])
@@ -175,10 +166,7 @@ def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
 
 
 def _find_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
-    """Find the heading that states a resource's quota per period, such as "kWh per day".
-
-    Returns the heading's index and the matched period, or None if there is no such heading.
-    """
+    """Return the index and period of the heading that states a quota per period, such as "kWh per day"."""
     periods = [_PERIOD.search(heading) for heading in headings]
     matches = [
         match_resource(_strip_period(period_match) if period_match else heading, resource, None)

@@ -107,10 +107,7 @@ def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
 def _with_notes(
     rows: Sequence[QuotaRow], origins: Sequence[str], remarks: Sequence[str], demand: Demand, teams: list[str]
 ) -> Quotas:
-    """Return the quotas together with notes for the user.
-
-    The notes consist of one summary line per resource, followed by ``remarks``.
-    """
+    """Return the quotas with notes for the user: a summary line per resource, then the ``remarks``."""
     units = {row.name: np.nan_to_num(row.units) for row in rows}
     active = set(teams)
     lines = []

@@ -45,11 +45,7 @@ class CapacityPlan:
 
     @classmethod
     def of(cls, source: Source, question: Question, screen: Screen | None = None) -> CapacityPlan:
-        """Compute the plan for a table or a built-in example. `make_plan` describes the options.
-
-        If ``screen`` is given, it first shows how the table was interpreted. It then shows the progress of
-        the simulations.
-        """
+        """Compute the plan, showing progress on any ``screen``. `make_plan` describes the options."""
         screen = screen or Screen()
         return cls.of_demand(read_table(source, screen), source, question, screen)
 
@@ -234,10 +230,7 @@ def make_plan(
 
 
 def _override_hint(source: Source) -> list[str]:
-    """Return a hint that tells the user how to choose other columns if the wrong ones were detected.
-
-    The result is an empty list if the demand table is a built-in example.
-    """
+    """Return a hint on how to choose other columns, unless the table is a built-in example."""
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 
@@ -281,10 +274,7 @@ def _json_results(case: Case, result: ResourcePlan) -> dict[str, Any]:
 
 
 def _job_counts(result: ResourcePlan) -> dict[str, int] | None:
-    """Count all jobs, those larger than the recommended pool, and those larger than their team's quota.
-
-    Returns None if the demand table is not a job log.
-    """
+    """Count a job log's jobs, and those larger than the recommended pool or than their team's quota."""
     if not isinstance(simulator := result.simulator, WholeJobs):
         return None
     return {

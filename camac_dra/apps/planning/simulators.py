@@ -125,10 +125,7 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """The largest acceptable increase in a team's mean wait, in steps, compared with today's quotas.
-
-        There is no limit if the user gave no quotas.
-        """
+        """The acceptable increase in a team's mean wait over today's, in steps; infinite without quotas."""
         if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE

@@ -182,10 +182,7 @@ def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = F
 def round_up_until_sufficient(
     jobs: Jobs, standard: ServiceLevel, units: float, round_up: Callable[[float], float]
 ) -> float:
-    """Round the capacity ``units`` up, then keep raising it until the jobs meet the service level.
-
-    Each capacity is tested by simulating the jobs in one shared pool.
-    """
+    """Round ``units`` up, and keep raising it until the jobs meet the service level in one shared pool."""
     capacity = round_up(units)
     while capacity < jobs.peak and not standard.meets_weekly_targets(replay(jobs, np.array([capacity])))[0]:
         capacity = round_up(max(1.001 * capacity, float(jobs.size.min())))
@@ -193,10 +190,7 @@ def round_up_until_sufficient(
 
 
 def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
-    """Return the capacities to try, in ascending order and with three significant digits.
-
-    The largest capacity is high enough that no job waits.
-    """
+    """Return ascending capacities to try, with three significant digits, up to one at which no job waits."""
     high = jobs.peak
     if fixed:
         has_quota = jobs.quotas > 0.0

@@ -39,11 +39,7 @@ TITLES = {
 
 
 def headline(case: Case, result: ResourcePlan, question: Question) -> tuple[list[str], str]:
-    """Return the lines of the report's headline, and the text that continues its last line.
-
-    There are one or two lines, such as "You have 100 gpus." and "80 are enough". The continuation starts
-    with a clause such as "in one pool". It ends with the capacity needed if demand grows or shrinks.
-    """
+    """Return the one or two lines of the report's headline, and the text that continues the last."""
     spending = is_money(case, result.resource)
     lines, clause = budget_headline(case, result) if spending else _capacity_headline(case, result)
     when = "With" if question.growth is None else "In a year, with"
@@ -81,10 +77,7 @@ def _capacity_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str
 
 
 def _sharing_clause(case: Case, result: ResourcePlan) -> str:
-    """Return a clause that states how capacity must be shared for the recommended amount to be enough.
-
-    An example is "in one pool, where urgent work goes first".
-    """
+    """Return a clause on how capacity must be shared, such as "in one pool, where urgent work goes first"."""
     single_team = len(case.teams) == 1
     if case.jobs:
         scheduling = "if jobs run without interruption, in order of arrival and with backfilling"
@@ -190,11 +183,7 @@ def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
 
 
 def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
-    """Return a sentence that compares the rules for choosing which waiting work to serve first.
-
-    It gives the value-weighted share of work that each rule finishes on time when capacity is scarce. The
-    result is an empty list if the rules differ only slightly.
-    """
+    """Return a sentence on the value that each service order saves in a shortage, if they differ enough."""
     value_shares = {
         SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name]
         for name in _POOLED_RULES
@@ -233,10 +222,7 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
-    """Return a sentence for the report that defines "enough" by the targets that a capacity must meet.
-
-    If the recommended capacity is below peak demand, a second sentence describes the resulting delays.
-    """
+    """Return the report's definition of "enough", and the delays if that is below peak demand."""
     work = "the work" if case.step_seconds is None else "each week's work"
     verb = "starts" if case.jobs else "is"
     means = f"Enough means that {question.in_time:g} % of {work} {verb} on time"
@@ -254,11 +240,7 @@ def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
 
 
 def _explain_binding_target(case: Case, result: ResourcePlan, question: Question) -> list[str]:
-    """Return a sentence that explains why slightly less capacity than required would not be enough.
-
-    Either too little work would be on time, or a team would wait too long. If neither reason applies, the
-    result is an empty list.
-    """
+    """Return a sentence on the target that slightly less capacity would miss, if there is one."""
     if not result.reduced_capacity:
         return []
     opening = f"With {format_number(result.reduced_capacity)}"
@@ -291,11 +273,9 @@ def table_headings(case: Case, result: ResourcePlan, question: Question) -> list
 
 
 def table_rows(result: ResourcePlan) -> list[list[str]]:
-    """Return one table row for each sharing rule.
+    """Return a table row for each sharing rule: whole jobs first, then by descending required capacity.
 
-    The rules for jobs that cannot be paused come first, followed by the rules for pausable work. Each group
-    is sorted by required capacity, largest first. If all work has the same value, the two value-based rules
-    are omitted, because they then behave like the least-slack-first rule.
+    If all work has the same value, the two value-based rules are omitted: they equal least slack first.
     """
     left_out = () if _values_differ(result) else _POOLED_RULES[1:]
     needs = [(name, need) for name, need in result.needs.items() if name not in left_out]
