@@ -167,10 +167,7 @@ def _parse_claims(conflicts: Sequence[Conflict]) -> list[Conflict]:
 
 
 def _parse_claim(conflict: Conflict) -> Conflict:
-    """Validate a claim, which is a tuple (agent ID, resource ID, requested amount, agent weight).
-
-    Returns the same tuple, with the amount and the weight converted to floats.
-    """
+    """Validate a claim (agent ID, resource ID, amount, weight), and return it with floats for numbers."""
     try:
         agent, resource, requested, weight = conflict
         requested = float(requested)

@@ -179,18 +179,10 @@ def _without_newest(recent: np.ndarray, amount: np.ndarray) -> np.ndarray:
 
 
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
-    """Work out how much work arrived or was withdrawn, by comparing a measurement with the modelled queues.
+    """Compare the measured demand in ``draw.arrivals`` with the modelled backlog in ``world``.
 
-    If the measured demand is below the modelled backlog, the difference counts as withdrawn work.
-
-    Args:
-        world: the state of the modelled queues, which includes the backlog.
-        draw: the measurement. Its ``arrivals`` field holds the total pending demand.
-
-    Returns:
-        Updated versions of ``world`` and ``draw``. In ``world``, any withdrawn work is removed from the
-            record of recent arrivals. In ``draw``, ``arrivals`` now holds the measured demand minus the
-            backlog, which is negative if work was withdrawn.
+    In the returned draw, ``arrivals`` is their difference. Where that is negative, work was withdrawn, and is
+    removed from the returned world's recent arrivals.
     """
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:

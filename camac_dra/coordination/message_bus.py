@@ -154,11 +154,7 @@ class MessageBus(OpenBus):
         )
 
     def _register_inbox(self, inbox: Inbox) -> None:
-        """Register an inbox with the shard that routes messages to the inbox's agent.
-
-        The agent may already be registered in another process. The shard then checks whether that process is
-        still alive, and this method keeps retrying until the check is complete.
-        """
+        """Register an inbox with its shard, retrying while the shard checks if an earlier host is alive."""
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
         taken_before = False  # ask twice: a killed process's last call may arrive after the ping
         try:
@@ -308,10 +304,7 @@ class MessageBus(OpenBus):
         return payload
 
     def _admit(self, sender: str, items: Sequence[tuple[str, bytes]], seconds: float) -> list[bool]:
-        """Queue messages for sending, in order, and wait for room whenever a recipient's queue is full.
-
-        Returns, for each message, whether it was appended before the timeout.
-        """
+        """Queue messages in order, waiting for room; return for each whether it was queued in time."""
         self._client.check_open()
         if self._journal is not None:
             self._journal.check()
@@ -326,10 +319,7 @@ class MessageBus(OpenBus):
         return admitted
 
     def _send_until(self, deadline: float, sender: str, recipient: str, payloads: list[bytes]) -> int:
-        """Queue messages for one recipient, waiting until ``deadline`` for room if its queue is full.
-
-        Returns the number of messages that were queued.
-        """
+        """Queue messages for one recipient, waiting for room until ``deadline``; return how many fitted."""
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):

@@ -546,11 +546,7 @@ class MeasuredPlant(Plant):
         return self._live_price.plausible(price), self._live_price.plausible(published)
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
-        """Take a measurement and validate it.
-
-        ``first`` says whether this is the plant's first measurement. In the first measurement, an invalid
-        price raises `PlantError`. In later measurements, an invalid price is replaced by NaN.
-        """
+        """Take and validate a measurement. An invalid price raises `PlantError` if ``first``, else is NaN."""
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)

@@ -271,25 +271,16 @@ class Protocol:
         return all(agent.env.agents.get(agent.id) is agent for agent in self._team)
 
     def _poll_messages(self, until: float) -> None:
-        """Let each agent read its pending messages, stopping early if the monotonic clock reaches ``until``.
-
-        Unread messages stay queued.
-        """
+        """Let the agents read their messages until the monotonic time ``until``. The rest stay queued."""
         for agent in self._team:
             while time.monotonic() < until and agent.poll():
                 pass
 
     def _decide(self, env: Environment, deadline: float) -> tuple[np.ndarray, dict[str, str], int]:
-        """Ask each agent for its action, one at a time, and convert the actions to resource requests.
+        """Return the unreduced requests (N, R), error messages by agent, and the number of late agents.
 
-        An agent fails if its model raises an error, if its action is invalid, or if ``deadline`` passes
-        before it is asked. Such an agent requests its fair share.
-
-        Returns three values:
-
-        - The requests (N, R), not yet reduced to fit the capacity.
-        - An error message for each agent that failed, by agent ID.
-        - The number of agents that failed because the deadline had passed.
+        An agent requests its fair share if its model raises an error, if its action is invalid, or if
+        ``deadline`` passes before its turn.
         """
         observations = env.step(None) if env.running else env.reset()
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}
@@ -331,10 +322,7 @@ class Protocol:
         return schedule(names)
 
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
-        """Reduce the agents' requests so that they fit the capacity, by the resolver or the objective.
-
-        ``intended`` holds the original requests. Both it and the result have shape (N, R).
-        """
+        """Reduce the ``intended`` requests (N, R) to fit the capacity, by the resolver or the objective."""
         core = env.core
         state = env.core.state
         if self._has_resolver:

@@ -327,10 +327,7 @@ class Exchange:
         )
 
     def _publish(self, version: int) -> None:
-        """Publish all the demand data that this process has for the current time step.
-
-        The data includes this process's own demand, and any demand that it has received from other processes.
-        """
+        """Publish this step's demand: this process's own, and all that it has received from others."""
         step = self._step
         known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}

@@ -120,12 +120,7 @@ def agreement_among(
 
 
 def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return the cost of the consensus protocol among ``agents``, as a tuple (rounds, pairs).
-
-    In each round, every agent exchanges data with its neighbours. The first number is the count of rounds
-    until every agent's data has reached all the others. The second is the count of pairs of agents that
-    exchange data in each round.
-    """
+    """Return the rounds until all ``agents`` have each other's data, and the pairs that talk in a round."""
     check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
@@ -174,10 +169,7 @@ class Partners:
 
     @classmethod
     def of(cls, protocol: str, topology: Topology, party_of: np.ndarray) -> Partners:
-        """Build the communication schedule from the agents' topology.
-
-        ``party_of`` (N,) gives the index of the party (process) that hosts each agent.
-        """
+        """Build the schedule from the agents' topology and the party (process) of each agent (N,)."""
         parties = int(party_of.max()) + 1
         if protocol == "gossip":
             return cls(protocol, [()] * parties)

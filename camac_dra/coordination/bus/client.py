@@ -63,10 +63,7 @@ class Envelope(NamedTuple):
 
 @dataclass(slots=True)
 class Link:
-    """The state of this process's connection to one shard (a message router of the bus).
-
-    The state records which acknowledgements and published values still have to be sent to the shard.
-    """
+    """A process's connection to one shard (message router), with unsent acknowledgements and values."""
 
     lock: threading.RLock = field(default_factory=lambda: interrupt_safe(threading.RLock()))
     session: int = 0
@@ -97,10 +94,7 @@ class BusClient:
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
-        """Create an empty client.
-
-        Whenever the client has data to upload to a shard, it calls ``wake`` with that shard's index.
-        """
+        """Create an empty client, which calls ``wake`` with a shard's index when it has data for it."""
         self.name = name
         self.outbox = Outbox(self.name, num_shards, max_queue_size, wake, journal)
         self.inboxes: dict[str, Inbox] = {}
@@ -141,12 +135,7 @@ class BusClient:
         return inbox
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
-        """Record that a shard has accepted the registration of the agent that owns ``inbox``.
-
-        The client numbers its successive connections to the shard. ``session`` is the number of the
-        connection on which the registration was sent. If that connection has since ended, the registration
-        does not count, and this method returns False.
-        """
+        """Record a shard's acceptance of an agent; return False if connection ``session`` has ended."""
         link = self.links[inbox.shard]
         with link.lock:
             inbox.hosted = link.session == session and link.ready
@@ -162,10 +151,7 @@ class BusClient:
         return self.inboxes[agent_id]
 
     def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
-        """Close and remove an agent's inbox.
-
-        Returns the inbox's offsets, which record how far the agent has read in each sender's messages.
-        """
+        """Close and remove an agent's inbox, and return its final read offsets."""
         with inbox.lock:
             offsets = inbox.close(reason)
         with self._lock:
@@ -195,10 +181,7 @@ class BusClient:
     # -- receiving ----
 
     def take(self, inbox: Inbox, max_count: int) -> list[tuple[Delivery, dict[str, Any]]]:
-        """Remove up to ``max_count`` messages from an inbox, and return them as (delivery, message) pairs.
-
-        Each message is unpickled first. If unpickling fails, the message is rejected instead of returned.
-        """
+        """Remove and unpickle up to ``max_count`` messages. Those that fail to unpickle are rejected."""
         while True:
             with inbox.lock:
                 if not inbox.unreported:  # safe to enqueue first: the collector needs this lock
@@ -241,19 +224,13 @@ class BusClient:
             self.waiters.discard(token)
 
     def reject(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
-        """Reject a message that an agent has received.
-
-        The rejection is reported to the sending process, which records the message as a dead letter.
-        """
+        """Reject a received message, which the sending process then records as a dead letter."""
         with inbox.lock:
             inbox.reject(delivery, reason)
         self.schedule_acks(inbox)
 
     def schedule_acks(self, inbox: Inbox) -> None:
-        """Schedule the sending of acknowledgements for the messages that an agent has read from ``inbox``.
-
-        They go out with the next upload to the shard that routes the agent's messages.
-        """
+        """Acknowledge the messages read from ``inbox`` with the next upload to its shard."""
         self.links[inbox.shard].inboxes.append(inbox)
         self._wake(inbox.shard)
 
@@ -327,10 +304,7 @@ class BusClient:
     # -- uploads and downloads ----
 
     def has_upload(self, shard: int) -> bool:
-        """Return whether data appears to be ready for upload to a shard.
-
-        A result of True is only a hint: `collect` may still find nothing to send.
-        """
+        """Return whether data seems ready for upload to a shard. `collect` may still find none."""
         link = self.links[shard]
         outbox = self.outbox
         return link.ready and bool(

@@ -23,10 +23,7 @@ _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictio
 
 
 def has_usable_name(definition: Any, portable: bool) -> bool:
-    """Return whether a class or function can be pickled by name.
-
-    If ``portable`` is true, other processes must also be able to import it by that name.
-    """
+    """Return whether a class or function pickles by name; if ``portable``, for other processes too."""
     if portable:
         return is_pickled_by_reference(definition)
     try:

@@ -58,10 +58,7 @@ class _ArrivedRun:
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
-        """The messages in this batch, as (sender, payload) pairs.
-
-        To save memory, the list stays pickled until it is first accessed.
-        """
+        """The messages as (sender, payload) pairs, unpickled on first access to save memory."""
         if self.decoded is None:
             self.decoded = pickle.loads(self.run.block)
         return self.decoded
@@ -96,10 +93,7 @@ class Inbox:
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
-        """Restore the record of which messages the agent has already read and which it has rejected.
-
-        ``offsets`` is a result of the `offsets` method, saved from an earlier inbox of the same agent.
-        """
+        """Restore the read and rejected messages from the `offsets` of an earlier inbox of this agent."""
         for sender_session, offset in offsets[DELIVERED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
@@ -174,22 +168,14 @@ class Inbox:
             self.waiting -= 1
 
     def reject(self, delivery: Delivery, reason: str) -> None:
-        """Mark a delivered message as rejected.
-
-        The sender learns of the rejection later, together with the acknowledgement of that message. The
-        sender then records the message as a dead letter.
-        """
+        """Mark a delivered message as rejected. Its acknowledgement will make it the sender's dead letter."""
         sender_session, number, envelope = delivery
         self._rejections[sender_session][number] = Rejection(number, reason, envelope)
         self._streams[sender_session].reported = min(self._streams[sender_session].reported, number - 1)
         self.unreported.add(sender_session)
 
     def confirm(self, covered: Offsets | None) -> None:
-        """Acknowledge delivered messages.
-
-        ``covered`` gives, for each sending process, the sequence number of the last message to acknowledge.
-        If ``covered`` is None, all delivered messages are acknowledged.
-        """
+        """Acknowledge the delivered messages up to the offsets ``covered``, or all of them if None."""
         for sender_session, stream in self._streams.items():
             limit = (
                 stream.delivered
@@ -201,11 +187,7 @@ class Inbox:
                 self.unreported.add(sender_session)
 
     def offsets(self) -> Offsets:
-        """Return a record of the agent's reading progress, as plain data.
-
-        The record holds the sequence number of the last message read from each sending process. It also lists
-        the messages that the agent rejected.
-        """
+        """Return the last number read from each sending process and the rejections, as plain data."""
         delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
             [sender_session, number, rejection.reason]
@@ -241,10 +223,7 @@ class Inbox:
         return self._streams[sender_session].accepted if sender_session in self._streams else 0
 
     def close(self, reason: str) -> Offsets:
-        """Close the inbox and discard its undelivered messages.
-
-        Returns the final read offsets, which record how far the agent has read from each sending process.
-        """
+        """Close the inbox, discard its undelivered messages, and return its final `offsets`."""
         self.closed = reason
         self._arrived.clear()
         self.size = 0
@@ -253,11 +232,7 @@ class Inbox:
 
 
 def normalize_offsets(offsets: Any) -> Offsets:
-    """Validate an agent's saved read offsets, and convert them from any older format to the current one.
-
-    The offsets record how far the agent has read in the messages from each sending process. If ``offsets`` is
-    an empty mapping, the agent is taken to have read nothing.
-    """
+    """Validate saved read offsets, and convert them from any older format. Empty means nothing read."""
     if not offsets and isinstance(offsets, Mapping):
         return {DELIVERED: {}, REJECTED: []}
     try:

@@ -181,10 +181,7 @@ class Journal:
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
-        """Queue messages to be written to disk. ``first`` is the sequence number of the first message.
-
-        The messages for each recipient must be added in order of sequence number.
-        """
+        """Queue messages, numbered from ``first``, for writing. Each recipient's must come in order."""
         self._added.append((recipient, sender_session, first, envelopes))
 
     def settle(self, recipient: str, sender_session: str, offset: int) -> None:
@@ -254,10 +251,7 @@ class Journal:
                 return
 
     def _write(self) -> None:
-        """Write the queued changes to disk.
-
-        If the write fails or is interrupted, the changes stay queued for the next write.
-        """
+        """Write the queued changes to disk. They stay queued if the write fails or is interrupted."""
         ticket = next(self._order)  # drawn first, so that the counts cover every call with an earlier ticket
         settled = len(self._settled)
         added = len(self._added)
@@ -277,13 +271,9 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Write pending messages and pending acknowledgements to the database in one transaction.
+        """Write the first ``added`` batches and ``settled`` acknowledgements in one transaction.
 
         Batches with the same sending process and the same recipient are merged into one row.
-
-        Args:
-            added: the number of message batches to write, from the front of the queue that `add` fills.
-            settled: the number of acknowledgements to write, from the front of the queue that `settle` fills.
         """
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):

@@ -27,10 +27,7 @@ class LocalTransport:
         self.client = client
 
     def wake(self, index: int) -> None:
-        """Move pending data between the client and the shard now, if any thread is waiting in a bus call.
-
-        If no thread is blocked, the data is transferred by the next call to ``pump``.
-        """
+        """Transfer pending data now if a thread waits in a bus call; otherwise the next ``pump`` does."""
         if self.client.waiters:
             self.pump(index)
 
@@ -79,11 +76,7 @@ class LocalTransport:
         return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Register an agent with the shard.
-
-        Returns the status from `Shard.register`, and a session number. The session number identifies the
-        client's current connection to the shard, and increases whenever the client reconnects.
-        """
+        """Register an agent; return the status from `Shard.register` and the client's session number."""
         name = self.client.name
         link = self.client.links[0]
         status = self._pump_and_call(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
@@ -109,11 +102,7 @@ class LocalTransport:
         )
 
     def handle(self) -> int:
-        """Return this process's ID (PID), to identify the bus when the bus is pickled.
-
-        A local bus works only in the process that created it. If another process unpickles the bus, it gets
-        an error, whose message includes this PID.
-        """
+        """Return this process's ID, for the error that another process gets on unpickling a local bus."""
         return os.getpid()
 
     def close(self) -> None:

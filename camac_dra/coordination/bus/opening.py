@@ -255,10 +255,7 @@ class OpenBus:
             self._journal.close()
 
     def _disable_after_fork(self) -> None:
-        """Disable the copy of the bus that a forked child process has inherited.
-
-        Only the parent process may use the bus's connections.
-        """
+        """Disable a forked child's copy of the bus, whose connections only the parent may use."""
         self._client.closed = "it was opened by the parent of this forked process. Open a new bus here"
         if self._journal is not None:
             self._journal.abandon()
@@ -282,10 +279,7 @@ class OpenBus:
 def _rejoin(
     bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
-    """Unpickle a bus, by returning the object that represents the same bus in this process.
-
-    If the bus is not yet open in this process, this function first connects to it.
-    """
+    """Unpickle a bus as this process's object for it, connecting first if it is not open here."""
     with LOCK:
         bus = OPEN_BUSES.get(identity)
         if bus is None:

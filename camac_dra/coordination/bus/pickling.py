@@ -87,10 +87,7 @@ def _is_tensor(value: Any) -> bool:
 
 
 def _reduce_tensor(tensor: torch.Tensor) -> Any:
-    """Return a ``__reduce__`` value that pickles a tensor without the unused parts of its storage.
-
-    For example, a slice of a large tensor is pickled without the elements outside the slice.
-    """
+    """Return a ``__reduce__`` value that omits unused storage, such as that outside a slice."""
     import torch
 
     if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _element_bytes(tensor):
@@ -104,10 +101,7 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
 
 
 def _pickles_its_storage(tensor: torch.Tensor) -> bool:
-    """Return whether pickling this tensor writes its underlying storage directly.
-
-    This is true for ordinary dense tensors, and false for parameters and sparse tensors.
-    """
+    """Return whether a tensor pickles its storage directly, unlike parameters and sparse tensors."""
     import torch
 
     kind = type(tensor)
@@ -128,10 +122,7 @@ def _element_bytes(tensor: torch.Tensor) -> int:
 
 
 def _compact(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a copy of a tensor that has no unused storage.
-
-    Dimensions that were broadcast with ``expand`` still take no extra memory in the copy.
-    """
+    """Return a copy without unused storage. Broadcast dimensions still take no extra memory."""
     if 0 not in tensor.stride():
         return tensor.clone()
     distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())

@@ -80,10 +80,7 @@ class RayTransport:
     # -- the two threads of a shard ----
 
     def _run(self, work: Callable[[int], None], index: int) -> None:
-        """Run the loop that uploads to a shard (push), or the loop that downloads from a shard (poll).
-
-        If the loop ends because of `ray.shutdown`, all threads that are blocked on the bus are woken.
-        """
+        """Run a shard's upload or download loop. If `ray.shutdown` ends it, wake all blocked threads."""
         with self._connection.in_use():
             work(index)
         if self._connection.ended:
@@ -121,11 +118,7 @@ class RayTransport:
                 client.suspend(index)  # the polling thread begins a new session
 
     def _wait_for_push(self, pushed: Any, index: int, session: int, seconds: float) -> bool:
-        """Wait for a shard's reply to an upload, and return whether the shard accepted the upload.
-
-        ``session`` is the number of the connection on which the upload was sent. Returns False if that
-        connection ends, or the wait times out, before the reply arrives.
-        """
+        """Return whether a shard accepts an upload in time, and before the connection ``session`` ends."""
         deadline = time.monotonic() + seconds
         link = self.client.links[index]
         while link.ready and link.session == session and time.monotonic() < deadline:
@@ -186,10 +179,7 @@ class RayTransport:
         return self._connection.ended
 
     def _interrupt(self) -> None:
-        """Close the bus because Ray is shutting down.
-
-        This method acquires none of the client's locks, because the caller may be a signal handler.
-        """
+        """Close the bus as Ray shuts down. Takes no client lock, because a signal handler may call it."""
         if self._threads:
             self.client.closed = self.client.closed or SHUT_DOWN
         self._stop_threads()
@@ -213,10 +203,7 @@ class RayTransport:
     # -- queries ----
 
     def _query(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
-        """Send an idempotent query to shards, retrying if it fails.
-
-        Returns the replies that arrive before the timeout, keyed by shard.
-        """
+        """Send an idempotent query to shards, with retries; return the timely replies by shard."""
         with self._connection.in_use():  # around the call: dropping an object reference enters Ray too
             return self._gather(indices, call, timeout)
 
@@ -245,10 +232,7 @@ class RayTransport:
         return replies
 
     def _wait_for(self, replies: list[Any], deadline: float) -> None:
-        """Wait until all the Ray object references in ``replies`` are ready, or until ``deadline``.
-
-        The wait ends early if the bus is closed. This is checked at short intervals.
-        """
+        """Wait until all ``replies`` are ready, the ``deadline`` passes, or the bus is closed."""
         while True:
             remaining = max(deadline - time.monotonic(), 0.0)
             _, pending = ray.wait(replies, num_returns=len(replies), timeout=min(remaining, CHECK_SECONDS))

@@ -212,10 +212,7 @@ class Shard:
         return "wait"
 
     def _assign_host(self, client: str, name: str) -> None:
-        """Route future messages for the agent ``name`` to ``client``.
-
-        The clients that have sent messages to the agent are asked to resend any that are unacknowledged.
-        """
+        """Route the agent's messages to ``client``, and ask their senders to resend unacknowledged ones."""
         recipient = self._recipient(name)
         self._drop_queued(name)
         recipient.host = client
@@ -308,10 +305,7 @@ class Shard:
             self._pending_download(client).resend.append(segment.recipient)
 
     def _reject_undelivered(self, segment: Segment) -> Ack:
-        """Build the reply to a batch of messages whose recipient has been unregistered.
-
-        The reply is an acknowledgement that marks every undelivered message as rejected.
-        """
+        """Return an acknowledgement that rejects the undelivered messages of an unregistered recipient."""
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
         delivered = max(settled, offsets[DELIVERED].get(run.sender_session, 0))
@@ -331,10 +325,7 @@ class Shard:
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
     def _pending_download(self, client: str) -> Download:
-        """Return the `Download` in which this shard collects the data that a client will fetch next.
-
-        The caller is expected to add data to it, so the client is also marked as having new data.
-        """
+        """Return the `Download` that a client will fetch next, and mark the client as having new data."""
         session = self._sessions.get(client)
         if session is None:
             return Download(-1)

@@ -72,10 +72,7 @@ class Guard:
         self._stop()
 
     def _wait_until_ready(self) -> None:
-        """Wait for the guard process to report that it is ready.
-
-        Raises `OSError` if the guard process exits or the wait times out.
-        """
+        """Wait for the guard process to be ready; raise `OSError` if it exits or the wait times out."""
         assert self._process.stdout is not None
         watchdog = threading.Timer(_TIMEOUT, self._process.kill)  # Windows cannot select on a pipe
         watchdog.start()

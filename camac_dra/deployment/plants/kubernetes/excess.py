@@ -133,10 +133,7 @@ class ExcessMonitor:
                 self._version = ""
 
     def _handle_event(self, change: str, pod: Object) -> None:
-        """Handle one watch event: check the pod if it is new, and update the usage totals.
-
-        If this method raises an error, the next watch delivers the same event again.
-        """
+        """Check a new pod, and update the usage totals. After an error, the next watch repeats the event."""
         meta = pod["metadata"]
         if (row := self._rows.get(meta.get("namespace"))) is not None:  # skip bookmarks and non-agents
             if change == "ADDED" and meta["uid"] not in self._sizes:
@@ -169,10 +166,7 @@ class ExcessMonitor:
         return self._resources.pod_charge(pod) * counts
 
     def _check(self, row: int, pod: Object) -> None:
-        """Check a new pod against its namespace's quota, and report or evict the pod if it exceeds the quota.
-
-        No API call is made for a pod that fits in the quota.
-        """
+        """Report or evict a new pod that exceeds its namespace's quota. One that fits costs no API call."""
         namespace = self._namespaces()[row]
         size = self._pod_size(pod)
         meta = pod["metadata"]

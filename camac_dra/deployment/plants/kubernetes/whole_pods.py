@@ -136,14 +136,9 @@ class _Ledger:
     def _extra_headroom(self, row: int, largest: np.ndarray) -> np.ndarray:
         """Return extra spare quota (R,) for one namespace, so that it can start an unusually large pod.
 
-        A namespace without workload controllers (such as Jobs) gets all available capacity.
-
-        A namespace with controllers gets less. Its controllers would fill any spare quota with pods at once,
-        and those pods would keep the capacity regardless of the agents' decisions. The quota of such a
-        namespace may therefore rise only to the larger of these amounts:
-
-        - The capacity divided by the number of namespaces.
-        - The namespace's current usage plus ``largest`` (R,), the size of the largest pod in any namespace.
+        A namespace without workload controllers (such as Jobs) gets all available capacity. Controllers would
+        fill it at once, whatever the agents decide, so their quota rises only to an equal share, or by
+        ``largest`` (R,), the largest pod in any namespace, above their usage.
         """
         room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:
@@ -164,10 +159,7 @@ class _Ledger:
         ).clip(0.0)
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
-        """Raise a namespace's quota to make room for more pods of size ``pod`` (R,).
-
-        Return the number of additional pods that fit in the available capacity, which is at most ``count``.
-        """
+        """Raise a quota for up to ``count`` more pods of size ``pod`` (R,), and return how many fit."""
         if count := count and _count_fitting(pod, self._available_capacity(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])
