@@ -139,10 +139,7 @@ class RequestReader:
     def _check_levels(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Check that all discrete actions are integers in the valid range, and return them.
-
-        The actions of absent agents are replaced by 0 before the range is checked.
-        """
+        """Return the discrete actions, checked to be valid levels, with 0 for absent agents."""
         levels = np.asarray(actions)
         if levels.dtype.kind not in "iu":
             raise ActionError(f"discrete actions must have an integer dtype, got {levels.dtype}")
@@ -164,10 +161,7 @@ class RequestReader:
         present: np.ndarray | None,
         largest: float,
     ) -> np.ndarray:
-        """Check that ``values`` lie between 0 and ``largest``, and return them as an array.
-
-        The values of absent agents are replaced by 0 before the check.
-        """
+        """Return ``values`` as an array, checked to be from 0 to ``largest``, with 0 for absent agents."""
         numbers = check_array(name, values, ActionError, shape)
         if present is not None:
             numbers = np.where(_broadcast_mask(present, numbers), numbers, 0.0)

@@ -65,10 +65,7 @@ def build_state(
 
 
 def _fair_share(offer: Offer, constraints: Constraints) -> np.ndarray:
-    """Return the amount (B or 1, N, R) that each agent would get if this step's capacity were split equally.
-
-    Absent agents are not counted when the capacity is split.
-    """
+    """Return each agent's equal share (B or 1, N, R) of this step's capacity, not counting absent agents."""
     nominal = constraints.fair_share[None]  # (1, N, R)
     if offer.present is None and offer.capacity is None:
         return nominal

@@ -305,10 +305,7 @@ class Topology:
             self._set_edge(int(a), int(b), weight)
 
     def _set_edge(self, a: int, b: int, weight: float) -> None:
-        """Add the edge between agents ``a`` and ``b``, or change its weight if it exists.
-
-        The first time an edge is changed, its previous weight is saved so that the change can be undone.
-        """
+        """Add or reweight the edge between ``a`` and ``b``, and keep its original weight for undoing."""
         graph = self._explicit_graph()
         previous = graph.edges[a, b].get("weight", 1.0) if graph.has_edge(a, b) else None
         self._original_weights.setdefault((min(a, b), max(a, b)), previous)
@@ -338,10 +335,7 @@ class Topology:
         return self._index[agent_id]
 
     def _explicit_graph(self) -> nx.Graph:
-        """Return the topology as a NetworkX graph, building that graph if necessary.
-
-        A fully connected topology starts without a graph object. Its edges are created on the first call.
-        """
+        """Return the NetworkX graph, which a fully connected topology builds only on first use."""
         if self._graph is None:
             from camac_dra.environment.graphs import complete_graph
 

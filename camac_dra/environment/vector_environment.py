@@ -152,11 +152,7 @@ class VectorEnvironment:
         self._size = (num_envs, self.num_agents, self.num_resources, self.num_groups)
 
     def _build_observer(self) -> Observer:
-        """Create the `Observer` that builds the agents' observations.
-
-        Observations include the share of the episode that has elapsed. If the environment runs one endless
-        episode, that share is reported as 50 %.
-        """
+        """Create the `Observer`. In an endless episode, it always reports that half the time has elapsed."""
         config = self.config
         if self.endless:  # mid-episode is furthest from both the empty start and the final rush
             config = config.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
@@ -496,10 +492,7 @@ class VectorEnvironment:
         return self._current_step(copy.deepcopy(rng) if self._contention_model.is_random else rng)
 
     def _current_step(self, rng: np.random.Generator) -> Step:
-        """Return a `Step` object, which simulates the outcome of any requests in the current state.
-
-        If the allocation mechanism is a lottery, ``rng`` draws the order in which the agents are served.
-        """
+        """Return the `Step` that simulates requests in the current state. ``rng`` draws any lottery."""
         state = self.state
         agree = None
         by_resolver = self.agrees_by_resolver
@@ -514,10 +507,7 @@ class VectorEnvironment:
     def _build_result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
     ) -> StepResult:
-        """Return the `StepResult` of the step that has just run.
-
-        If the episodes have ended and ``autoreset`` is on, new episodes are started as well.
-        """
+        """Return the last step's result, and start new episodes if they ended and ``autoreset`` is on."""
         observations = self._observe()
         over = np.zeros(self.num_envs, bool)
         over[:] = truncated

@@ -323,11 +323,7 @@ class Environment:
         upper: float,
         discrete: bool = False,
     ) -> np.ndarray:
-        """Validate a dict of values keyed by agent, and stack the values into an array (N, *shape).
-
-        Values must lie between 0 and ``upper``. An agent gets a row of zeros if it is missing from the dict,
-        or if it takes no part in the current step.
-        """
+        """Check and stack values from 0 to ``upper`` as (N, *shape). Missing or absent agents get zeros."""
         if not self.running:
             raise ActionError(
                 "no episode is running. Call reset() before the first step and after each episode"
@@ -422,13 +418,7 @@ def _check_unedited(path: str, record: Any, built: Any) -> None:
 
 
 def _format_step(env: VectorEnvironment, result: StepResult) -> str:
-    """Format a step's result as text tables, using the first environment in the batch.
-
-    Amounts are shown in resource units.
-
-    One table has a row per agent, and a second table has a row per finite capacity.
-    Long tables omit their middle rows.
-    """
+    """Format the first environment's step as tables by agent and by finite capacity, in resource units."""
     import pandas as pd  # slow to load, and training does not need it
 
     info = result.info

@@ -106,11 +106,7 @@ class ParallelEnvironment(ParallelEnv):
         self.agents = []
 
     def _build_infos(self) -> Infos:
-        """Return each agent's info dict, whose key ``present`` says whether the agent takes part in the step.
-
-        If actions are discrete, the dict also has an ``action_mask``, in the format that `Space.sample`
-        accepts.
-        """
+        """Return each agent's ``present`` flag and, if discrete, its ``action_mask`` for `Space.sample`."""
         core = self._env.core
         space = self._env.action_space
         present = core.present[0]  # (N,)

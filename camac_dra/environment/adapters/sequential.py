@@ -186,10 +186,7 @@ class SequentialEnvironment:
         return credited
 
     def _read_endings(self, dones: Mapping[str, Any], info: Mapping[str, Any]) -> tuple[np.ndarray, bool]:
-        """Return the pair ``(terminated, episode_over)`` for a result of the wrapped environment's ``step``.
-
-        ``terminated`` (N,) marks the agents that are done for a reason other than truncation.
-        """
+        """Return which agents (N,) are done other than by truncation, and whether the episode is over."""
         over = bool(dones.get("__all__", all(dones.get(agent, False) for agent in self.agent_ids)))
         core = self._env.core
         out_of_time = self._time >= self._max_steps or core.elapsed >= core.episode_length

@@ -97,11 +97,7 @@ def pool_capacities(config: EnvironmentConfig) -> np.ndarray:
 
 
 def _rack_groups(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
-    """Split the agents into K capacity groups ("racks") of nearly equal size.
-
-    Each rack contains consecutive agents. Return the 0/1 membership matrix (K, N), the racks' capacities
-    (K, R) and the racks' names.
-    """
+    """Split consecutive agents into K nearly equal racks: membership (K, N), capacities (K, R) and names."""
     count = config.constraints.num_groups
     agents = config.num_agents
     if count == 1:
@@ -138,10 +134,7 @@ def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
 
 
 def _access_matrix(config: EnvironmentConfig) -> np.ndarray | None:
-    """Return a 0/1 matrix (N, R) that marks the resources each agent may use.
-
-    The result is None if the configuration does not restrict access.
-    """
+    """Return a 0/1 matrix (N, R) of the resources each agent may use; None if access is unrestricted."""
     listed = config.constraints.access
     if listed is None:
         return None

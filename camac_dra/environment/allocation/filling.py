@@ -126,9 +126,6 @@ def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArra
 
     `ordered` (B, R, N) holds the requests, sorted by request / weight. For each agent in that order,
     `remaining` is the total weight of that agent and all later ones.
-
-    Each agent gives one candidate for the level: (capacity - sum of earlier requests) / `remaining`. The
-    result is the largest candidate.
     """
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
@@ -159,12 +156,9 @@ def _fill(
     groups: Groups,
     bundled: bool = False,
 ) -> FloatArray:
-    """Raise all grants along with a common "water level", and return the level at which each grant stops.
+    """Raise all grants with a common water level (progressive filling); return the level where each stops.
 
-    A grant stops growing when its request is met or when one of the agent's groups is full. This algorithm is
-    called progressive filling.
-
-    The returned level is infinite for an agent whose request is met in full.
+    The level is infinite for an agent whose request is met in full.
 
     Args:
         top: the water level at which each request is met in full. Its shape is (B, N, R), or (B, N, 1) if
@@ -254,10 +248,7 @@ class _Filling:
         return held, stop
 
     def among(self, kept: NDArray[np.intp]) -> _Filling:
-        """Return a new `_Filling` that contains only the agents whose indices are in ``kept``.
-
-        The grants of all other agents are deducted from the capacity.
-        """
+        """Return the state of the agents ``kept``, with the others' grants deducted from the capacity."""
         gone = self.used.copy()  # (B, N, R)
         gone[:, kept] = 0.0
         return _Filling(

@@ -81,10 +81,7 @@ class Groups:
         num_agents: int,
         access: FloatArray | None,
     ) -> Groups:
-        """Build a `Groups` from a list of memberships, each given as a (group, agent) pair.
-
-        The pairs must be sorted by group and then by agent.
-        """
+        """Build a `Groups` from (group, agent) pairs, which must be sorted by group and then by agent."""
         per_agent = np.bincount(pair_agents, minlength=num_agents)  # (N,)
         starts = np.concatenate(([0], np.cumsum(np.bincount(pair_groups, minlength=num_groups))))  # (K + 1,)
         shape = (num_groups, num_agents)
@@ -214,11 +211,7 @@ def _groups_by_slot(
 ) -> tuple[tuple[IndexArray | slice, IndexArray], ...]:
     """Return index arrays that list every agent's first group, then every agent's second group, and so on.
 
-    Entry g of the result is a pair ``(agents, groups)``. ``agents`` selects the agents that belong to more
-    than g groups, and ``groups`` holds group number g of each of them, counting from 0.
-
-    For example, suppose agent 0 is in groups 3 and 5, and agent 1 is only in group 4. Entry 0 then pairs both
-    agents with groups [3, 4], and entry 1 pairs agent 0 with group [5].
+    Entry g is ``(agents, groups)``: the agents in more than g groups, and group number g of each, from 0.
     """
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)

@@ -187,10 +187,7 @@ def _check_numbers(
     shapes: Sequence[tuple[int, ...]],
     infinite: bool = False,
 ) -> FloatArray:
-    """Check that an array has one of the ``shapes``, and values between ``low`` and ``high``.
-
-    If ``infinite`` is true, positive infinity is also allowed.
-    """
+    """Check an array's shape, and that its values are from ``low`` to ``high``, or +inf if ``infinite``."""
     values = check_array(name, value, AllocationError)
     if values.shape not in shapes:
         expected = " or ".join(map(str, shapes))

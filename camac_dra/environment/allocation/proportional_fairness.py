@@ -88,17 +88,11 @@ class _Programme:
     live: NDArray[np.bool_]  # (P, N)
 
     def load(self, shares: FloatArray) -> FloatArray:
-        """Return the fraction (P, K) of each group's capacity that is used.
-
-        ``shares`` (P, N) holds the fraction of each agent's request that is granted.
-        """
+        """Return the used fraction (P, K) of each group's capacity, given the granted ``shares`` (P, N)."""
         return self.groups.load((self.requests * shares)[:, :, None])[:, :, 0] * self.per_capacity
 
     def cost(self, prices: FloatArray) -> FloatArray:
-        """Return the amount (P, N) that each agent would pay if its whole request were granted.
-
-        ``prices`` (P, K) holds each group's dual price: the Lagrange multiplier of its capacity constraint.
-        """
+        """Return what each agent (P, N) would pay for its whole request, at the dual ``prices`` (P, K)."""
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, sensitivity: FloatArray) -> FloatArray:
@@ -113,11 +107,7 @@ class _Programme:
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
     def solve(self) -> FloatArray:
-        """Return the optimal fraction (P, N) of each agent's request to grant, for all P problems.
-
-        The mask ``self.live`` (P, N) marks the agents that take part in each problem. The results for the
-        other agents are meaningless.
-        """
+        """Return the optimal granted fractions (P, N), which are meaningless where ``live`` is false."""
         point = self.start()
         shares = point.share  # (P, N)
         exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)
@@ -131,10 +121,7 @@ class _Programme:
         return shares
 
     def start(self) -> _Point:
-        """Return the solver's starting point.
-
-        At this point, each agent gets half of the grant that proportional sharing would give it.
-        """
+        """Return the starting point, where each agent gets half of its grant under proportional sharing."""
         fit = 1.0 / np.maximum(self.load(np.ones_like(self.requests)), 1.0)  # (P, K)
         point = _Point(len(self.live), self.groups)
         point.share[:] = 0.5 * self.groups.min_or_default(fit[:, :, None], 1.0)[:, :, 0]
@@ -212,10 +199,7 @@ class _Programme:
 
 
 class _Point:
-    """An iterate or a search direction of the interior-point method.
-
-    The agents' shares, the slack variables and the Lagrange multipliers are stored in one array.
-    """
+    """An iterate or search direction of the interior-point method: shares, slacks and multipliers."""
 
     def __init__(self, problems: int, groups: Groups) -> None:
         sizes = [groups.num_agents] * 3 + [groups.num_groups] * 2

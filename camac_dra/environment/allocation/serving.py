@@ -221,10 +221,7 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
 
 
 def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) -> FloatArray:
-    """Serve the agents of a single group in rank order, by comparing the ranks of every pair of agents.
-
-    For a small group, comparing all pairs is faster than sorting.
-    """
+    """Serve one group in rank order by comparing all pairs, which is faster than sorting for few agents."""
     own = ranks[:, :, None]  # (B, N, 1)
     others = ranks[:, None, :]  # (B, 1, N)
     taken = (others < own).astype(np.float64) @ requests  # (B, N, R)
@@ -284,11 +281,7 @@ class _ServiceQueue:
         self.requested = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
 
     def grants(self, amounts: FloatArray) -> FloatArray:
-        """Return each agent's grant (B, N, R) from the capacity left over by the agents served before it.
-
-        `amounts` (B, N, R) is the current estimate of each agent's usage. It determines how much capacity
-        is left over.
-        """
+        """Return the grants (B, N, R) if the agents served earlier use the estimated `amounts` (B, N, R)."""
         num_envs, num_agents, resources = amounts.shape
         # (B, P, R)
         line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(num_envs, -1, resources)

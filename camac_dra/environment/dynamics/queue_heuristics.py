@@ -68,12 +68,7 @@ class LeastSlack(Heuristic):
         return requested
 
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
-        """Return the amount (B, N) of one resource that each agent is allocated.
-
-        Demand is divided into L priority levels, and higher levels are served first. ``demand_by_rank``
-        (B, N, L + 1) holds running totals over the levels. For example, an agent that demands 2 at the
-        highest level and 3 at the next has [0, 2, 5].
-        """
+        """Return the amount (B, N) of one resource that each agent gets; see `_serve_in_order`."""
         return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
 
 

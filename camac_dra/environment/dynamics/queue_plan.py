@@ -146,10 +146,7 @@ class Planner:
 
 
 def _min_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
-    """Return the minimum of ``limit / part`` over the last axis.
-
-    Where ``part`` is zero, the ratio counts as infinite.
-    """
+    """Return the minimum of ``limit / part`` over the last axis, where a zero ``part`` gives infinity."""
     shape = np.broadcast_shapes(limit.shape, part.shape)
     return np.divide(limit, part, out=np.full(shape, np.inf), where=part > 0.0).min(axis=-1)
 

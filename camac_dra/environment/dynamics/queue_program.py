@@ -190,10 +190,7 @@ class QueueProgram:
         )
 
     def _upper_bounds(self, data: QueueData) -> np.ndarray:
-        """Return upper bounds (2 * T * Q,) on the backlog variables and the loss variables.
-
-        The bounds are the backlog and the loss that would result if no demand were served.
-        """
+        """Return upper bounds (2 * T * Q,) on the backlogs and losses: their values without any service."""
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)

@@ -226,10 +226,7 @@ class Queues(Dynamics):
 
 
 def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:
-    """Return the largest backlog (T, B, N, R) that can remain after each step without missing a deadline.
-
-    Returns None if there are no deadlines.
-    """
+    """Return the largest backlog (T, B, N, R) after each step that misses no deadline, if there are any."""
     if patience is None:
         return None
     return max_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

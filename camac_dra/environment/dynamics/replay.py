@@ -367,11 +367,8 @@ def _timestamps(trace: Trace) -> pd.Index:
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
     """Return the sine and cosine of the time of day (S + 1, 2) at the S timestamps and one step after them.
 
-    The time of day is determined by the first rule that applies:
-
-    - If ``day_length`` is given, a day lasts that many steps and begins at the first timestamp.
-    - If the timestamps are dates, their local time of day is used.
-    - Otherwise there is no time of day, and the result is all zeros.
+    A day is ``day_length`` steps from the first timestamp, or else the dates' local day. Without either, the
+    result is zero.
     """
     steps = np.arange(len(times) + 1.0)
     if day_length is not None:

@@ -109,10 +109,7 @@ class SyntheticDynamics(Queues):
         return math.sin(self._omega * time), math.cos(self._omega * time)
 
     def _draw_chunk(self, rng: np.random.Generator, start: int) -> None:
-        """Sample in advance the demand multipliers for a block of consecutive steps, beginning at ``start``.
-
-        Each multiplier combines the daily cycle, noise and bursts for one agent and step.
-        """
+        """Sample demand multipliers (daily cycle, noise and bursts) for a block of steps from ``start``."""
         settings = self.settings
         shape = (self._chunk_length, self.num_envs, self.num_agents)
         hours = self._omega * np.arange(start, start + self._chunk_length)[:, None, None]  # (S, 1, 1)

@@ -165,15 +165,7 @@ class SlackObserver:
         return self._table.reshape(*self._table.shape[:2], -1).copy()
 
     def _write_prices(self, state: EnvironmentState) -> None:
-        """Write the price-related features into the table that holds the agents' observations.
-
-        The features are:
-
-        - the current base price, called the tariff;
-        - running averages of the tariff;
-        - the usual tariff at this time of day, and the lowest usual tariffs in the coming steps;
-        - the premium, which is the amount by which the last market price exceeded the tariff.
-        """
+        """Write the tariff (base price), its averages and daily profile, and the last premium over it."""
         tariff = state.price / self._problem.mean_weight  # (B or 1, 1, R)
         # A faulty reading must not distort the averages for days.
         bounded = np.clip(tariff[:, 0], -self._max_tariff, self._max_tariff)

@@ -166,11 +166,7 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return, for each agent, the rise in the others' granted fraction if that agent requested nothing.
-
-    The granted fraction is the grant divided by the request. It is the same for all agents in a capacity
-    group. For example, the result (B, N, R) is 0.3 where the fraction would rise from 0.5 to 0.8.
-    """
+    """Return the rise (B, N, R) in the others' ratio of grant to request if an agent requested nothing."""
     contention_model = step.contention_model
     groups = step.contention_model.groups
     without = requests * groups.min_or_default(
@@ -183,14 +179,7 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
 
 
 def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -> np.ndarray:
-    """Return, for each agent i, how much the cost of lost demand (B, N) falls if i requests nothing.
-
-    Without i's request, the fraction of every request that is granted rises by ``increase[i]``. Agent j then
-    saves ``saved[j] * min(increase[i], kink[j])``. Here ``saved[j]`` is its saving per unit of that rise, and
-    ``kink[j]`` is the rise at which it stops losing demand. All three arguments are (B, N, R).
-
-    The savings are computed for every pair (i, j), and summed over the agents j and the resources.
-    """
+    """Return `_saved_by_sorting` for a single group, summed over resources (B, N), from all agent pairs."""
     num_envs, agents, _ = saved.shape
     others = np.ascontiguousarray(kink.transpose(0, 2, 1))  # (B, R, N)
     grown = np.minimum(increase[..., None], others[:, None])  # (B, N, R, N)

@@ -115,10 +115,7 @@ def _mean(returned: Any) -> float:
 
 
 def _resource_shares(served: np.ndarray) -> np.ndarray:
-    """Return each resource's share (B, N, R) of an agent's served demand.
-
-    If none of an agent's demand was served, all resources get equal shares.
-    """
+    """Return each resource's share (B, N, R) of an agent's served demand; equal shares if that is zero."""
     total = served.sum(axis=2, keepdims=True)
     return np.divide(served, total, out=np.full_like(served, 1.0 / served.shape[2]), where=total > 0.0)
 
@@ -280,10 +277,7 @@ class Rewarder:
     def _assign_credit(
         self, step: Step, step_outcome: StepOutcome, objective: Objective, earned: np.ndarray
     ) -> np.ndarray:
-        """Convert the values that the agents ``earned`` under one objective into rewards.
-
-        The conversion uses individual, team or marginal credit. ``earned`` is (B, N) or (B, N, R).
-        """
+        """Turn the values ``earned``, (B, N) or (B, N, R), into individual, team or marginal rewards."""
         if self.credit == "marginal" and self._reward_fn is not None:
             query = partial(call_reward_fn, self._reward_fn, self._agent_ids, self._pool)
             return earned - sample_others_gain(step, step_outcome, earned, query)
@@ -333,13 +327,9 @@ class Rewarder:
     def _fair_service_increase(
         self, outcome: Outcome, totals: Totals, defers: bool
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return how much the `fair_service` score increased in this step, with and without each agent.
+        """Return this step's increase in `fair_service`, for all agents (B,) and without each one (B, N).
 
-        The first result (B,) is the increase in the score of all agents together. In the second result
-        (B, N), entry i is the increase in the score of all agents except i.
-
-        If ``defers`` is true, waiting demand counts as already served. In that case, the score changes only
-        if demand is lost in this step.
+        If ``defers``, waiting demand counts as served, so that only lost demand changes the score.
         """
         served = totals.served
         demanded = totals.demanded

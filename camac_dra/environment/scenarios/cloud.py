@@ -329,12 +329,9 @@ class Cloud(Dynamics):
         host: np.ndarray,
         taken: np.ndarray,
     ) -> tuple[World, np.ndarray]:
-        """Remove the pods that finish before the next step, and the pods whose host fails.
+        """Record this step's placements, then remove the pods that finish or whose host fails.
 
-        The pods that were placed in this step are recorded first, since they may have to be removed too.
-
-        Returns:
-            The new state, and the resources (B, N, R) of the pods killed by failures.
+        Returns the new state, and the resources (B, N, R) of the pods killed by failures.
         """
         time = int(draw["time"])
         world = {**world, "host": world["host"].copy(), "held": world["held"].copy()}

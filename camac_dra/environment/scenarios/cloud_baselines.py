@@ -34,10 +34,7 @@ class _ScoringScheduler(Heuristic):
 
     @abstractmethod
     def score(self, offer: Offer, host_features: np.ndarray) -> np.ndarray:
-        """Return each host's score (B, N) in [0, 1] for the arriving pod; the highest score wins the pod.
-
-        ``host_features`` is (B, N, X).
-        """
+        """Score each host (B, N) in [0, 1] from its features (B, N, X). The highest score wins the pod."""
 
     def points(self, offer: Offer) -> np.ndarray:
         """Return integer scores (B, N) from 0 to 100."""

@@ -357,10 +357,7 @@ class Edge(Dynamics):
         self._velocity = np.where(moved == self.users, self._velocity, -self._velocity)
 
     def _scatter_by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
-        """Expand ``values`` (B, N, L), given for each user's L nearest servers, to all R servers (B, N, R).
-
-        ``server`` (B, N, L) holds the indices of those nearest servers. All other entries are zero.
-        """
+        """Scatter ``values`` (B, N, L) to their ``server`` (B, N, L) in an array of zeros (B, N, R)."""
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
         return out
@@ -380,10 +377,7 @@ def is_last_server(state: EnvironmentState) -> np.ndarray:
 
 
 def _gather_by_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
-    """Look up each user's L nearest servers in the per-server ``values`` (B, R).
-
-    ``server`` (B, N, L) holds the indices of those servers. The result has the same shape.
-    """
+    """Return the per-server ``values`` (B, R) at each user's nearest servers, ``server`` (B, N, L)."""
     return np.take_along_axis(values, server.reshape(len(server), -1), axis=1).reshape(server.shape)
 
 

@@ -55,10 +55,7 @@ class _ChannelRule(Heuristic):
 
     @abstractmethod
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return each node's action (B, N).
-
-        Action 0 means that the node stays silent. Action c + 1 requests a quarter of channel c's airtime.
-        """
+        """Return the actions (B, N): 0 stays silent, and c + 1 requests a quarter of channel c's airtime."""
 
 
 class RoundRobin(_ChannelRule):
@@ -331,10 +328,7 @@ class Iot(Dynamics):
         return requests * draw["delivery"]
 
     def _sendable(self, world: World, draw: dict[str, np.ndarray]) -> np.ndarray:
-        """Return how many of its waiting packets each node can send (B, N).
-
-        The number is limited by the node's battery charge and by the capacity of a channel.
-        """
+        """Return how many waiting packets (B, N) each node's battery and a channel's capacity let it send."""
         packets = np.minimum(world["queue"] + draw["new"], world["charge"])
         return np.minimum(packets, self.constraints.capacity[0, 0])
 

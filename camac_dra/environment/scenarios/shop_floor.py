@@ -152,14 +152,10 @@ def entries(table: np.ndarray, index: np.ndarray) -> np.ndarray:
 
 
 def _next_event_time(floor: World) -> np.ndarray:
-    """Return the time (B,) to which the clock advances for the next step.
+    """Return the next time (B,) at which an order can start, a machine fails, or the last operation ends.
 
-    This is normally the next time at which an order can start an operation, or at which a machine fails. If
-    no operations remain to be started, it is the time at which the last one finishes.
-
-    A special case arises if an order could have started an operation now but was not chosen. The clock then
-    also stops when any running operation ends, so that the order gets another chance. If no operation is
-    running, the clock advances by one time unit.
+    An order that could have started now but was not chosen gets another chance when any running operation
+    ends, or after one time unit if none is running.
     """
     clock = floor["clock"][:, None]
     left = floor["left"] > 0.0
@@ -175,10 +171,7 @@ def _next_event_time(floor: World) -> np.ndarray:
 
 
 def _after_failures(floor: World) -> World:
-    """Return the shop state after the machine failures that are due at the current time.
-
-    Each failed machine goes under repair, and its running operation is delayed by the repair time.
-    """
+    """Return the shop after the failures that are due now. A repair delays the running operation."""
     clock = floor["clock"][:, None]
     now = floor["failures"] <= clock[..., None]  # (B, M, F)
     pause = (floor["repairs"] * now).sum(axis=2)  # (B, M)

@@ -221,10 +221,7 @@ def _describe_omissions(
 
 
 def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Raise an error if the file spells a station in ``selected`` only with different capitalisation.
-
-    For example, the user selected ``north``, but the file contains only ``North``.
-    """
+    """Reject a file that spells a ``selected`` station only in another case: ``North`` for ``north``."""
     idle = {name.casefold(): name for name in selected if name not in station.categories}
     miscased = [name for name in station.categories if name.casefold() in idle and name not in selected]
     rule = "must be spelt as in environment.agent_names"
@@ -232,11 +229,7 @@ def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[s
 
 
 def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Warn if the ``selected`` stations differ from the stations in the session file.
-
-    One warning lists the selected stations that have no sessions. Another counts the sessions that are
-    left out because their stations were not selected.
-    """
+    """Warn of ``selected`` stations without sessions, and of sessions at unselected stations."""
     idle = [name for name in selected if name not in station.categories]
     others = [name for name in station.categories if name not in selected]
     if idle:
