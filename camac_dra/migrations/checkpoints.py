@@ -49,10 +49,7 @@ def convert_manifest(record: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _parse_space(text: str) -> dict[str, Any]:
-    """Parse the string form of a Gymnasium action space into a dict that describes the space.
-
-    The space may be a ``Discrete``, a ``MultiDiscrete``, or a ``Box`` with bounds 0 and 1.
-    """
+    """Describe a printed ``Discrete``, ``MultiDiscrete`` or ``Box`` (from 0 to 1) action space as a dict."""
     if text.startswith("Box"):
         (size,) = _parse_integers(text.split("(")[2])
         return {"kind": "continuous", "low": [0.0] * size, "high": [1.0] * size}
@@ -233,9 +230,8 @@ class LegacyPolicy:
     def _convert_tensors(self, tensors: Tensors, power: float) -> Tensors:
         """Convert a network's version 1 weights, or their optimiser moments, to the current format.
 
-        Each tensor gets its current name. In input layers, the columns are also rearranged to match the
-        current order of the observation features. Unless the policy has an observation scaler, each column is
-        multiplied by its feature's unit conversion factor raised to ``power``.
+        Unless the policy has an observation scaler, each input column is multiplied by its feature's unit
+        conversion factor raised to ``power``.
         """
         result = {}
         for name, tensor in tensors.items():
@@ -251,11 +247,7 @@ class LegacyPolicy:
         return result
 
     def _convert_input_weight(self, weight: torch.Tensor, power: float) -> torch.Tensor:
-        """Adapt an input layer's weight matrix (H, ...) to the current observation format.
-
-        The columns that read observation features are put in the current feature order. Each is also
-        multiplied by its feature's unit conversion factor raised to ``power``. Other columns are unchanged.
-        """
+        """Reorder an input layer's feature columns, and scale them by their unit factors to the ``power``."""
         assert self.layout is not None
         width = weight.shape[1] // self.layout.size * self.layout.size
         observed = weight[:, :width].unflatten(1, (-1, self.layout.size))
@@ -263,10 +255,7 @@ class LegacyPolicy:
 
 
 def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
-    """Split a flat vector of optimiser state into tensors with the names and shapes of ``weights``.
-
-    The vector contains padding: each tensor's data starts at an offset that is a multiple of 16.
-    """
+    """Split flat optimiser state into tensors like ``weights``. Each starts at a multiple of 16."""
     result = {}
     start = 0
     for name, weight in weights.items():
@@ -390,10 +379,7 @@ def _convert_learner_state(
 
 
 def _convert_history(metrics: Mapping[str, Any]) -> dict[str, Any]:
-    """Convert the metrics history to the current format.
-
-    For a long run, only every n-th iteration is kept, where n is a power of two.
-    """
+    """Convert the metrics history, keeping only every n-th iteration of a long run (n a power of two)."""
     curves = metrics["curves"]
     iterations = len(curves.get("iteration", ()))
     every = 1 << (max(iterations - 1, 0) // 1000).bit_length()

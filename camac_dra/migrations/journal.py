@@ -53,10 +53,7 @@ _DATA = {
 
 
 class _Parcel(NamedTuple):
-    """A pickled message from an old journal, together with the extra data that was stored with it.
-
-    The extra data is an expiry time, array buffers that are stored outside the pickle, or both.
-    """
+    """A pickled message from an old journal, with its out-of-band array buffers and expiry time."""
 
     head: bytes
     arrays: tuple[Any, ...]
@@ -158,10 +155,7 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
 
 
 def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
-    """Return a key that sorts message streams from the oldest sending process to the newest.
-
-    The key is the stream's `session_name`, which starts with the time at which its bus client was created.
-    """
+    """Return a stream's `session_name`, which sorts from the oldest sending process to the newest."""
     return stream[0][1]
 
 
@@ -203,21 +197,14 @@ def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
 def _pending_envelopes(
     sender: str, block: Any, first: int, settled: int, now: float = 0.0
 ) -> Iterator[tuple[int, Envelope]]:
-    """Yield ``(sequence number, (sender, pickled message))`` for each unacknowledged message in ``block``.
-
-    ``block`` is a batch of consecutive messages from an old journal, numbered from ``first``. Messages with
-    numbers up to and including ``settled`` have been acknowledged.
-    """
+    """Yield the messages of ``block``, numbered from ``first``, after the acknowledged number ``settled``."""
     for number, payload in enumerate(_read(block) if isinstance(block, bytes) else block, first):
         if number > settled:
             yield number, (sender, _convert_message(payload, now))
 
 
 def _convert_message(payload: Any, now: float) -> bytes:
-    """Convert a message payload from an old journal to a pickle in the current format.
-
-    If the message has expired by the time ``now``, the result is empty bytes.
-    """
+    """Convert an old journal's payload to a current pickle; empty bytes if it has expired by ``now``."""
     if isinstance(payload, _Parcel):
         if payload.expiry is not None and payload.expiry <= now:
             return b""

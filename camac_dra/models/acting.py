@@ -499,10 +499,7 @@ class JointPolicy:
     def _to_network_input(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
     ) -> tuple[np.ndarray, np.ndarray | None]:
-        """Convert one agent's observation to a pair (network input, action mask).
-
-        The mask is None if the agent's own spaces are unknown or its actions are continuous.
-        """
+        """Return one agent's network input and action mask; no mask if continuous or without ``spaces``."""
         if spaces is None:
             return self._check_flat(observation, agent_id), None
         if agent_id is not None or spaces.same_observations:

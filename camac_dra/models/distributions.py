@@ -139,10 +139,7 @@ class CategoricalDistribution(ActionDistribution):
         return components[0] if self.head.scalar else components.t()
 
     def _reduce_components(self, log_probs: torch.Tensor) -> torch.Tensor:
-        """Combine the log-probabilities (D, rows) of an action's D components into a joint one (rows,).
-
-        If the head's ``by_component`` flag is set, they are instead kept separate and returned as (rows, D).
-        """
+        """Sum the components' log-probabilities (D, rows) to (rows,); (rows, D) if ``by_component``."""
         return log_probs.t() if self.head.by_component else log_probs.sum(0)
 
 

@@ -112,10 +112,7 @@ class DQNAgent(BaseModel):
 
     @cached_property
     def _optimizer(self) -> torch.optim.Optimizer:
-        """The optimiser, which is created on first use.
-
-        Creation is delayed because torch runs slow imports the first time that a process builds an optimiser.
-        """
+        """The optimiser, created on first use because building the first one triggers slow imports."""
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
     def _sync_optimizer(self) -> None:
@@ -125,10 +122,7 @@ class DQNAgent(BaseModel):
         self._optimizer.param_groups[0]["lr"] = self.learning_rate
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
-        """Keep the optimiser state on the same device, and in the same dtype, as the weights.
-
-        Torch calls this method whenever the model is moved or cast, for example by ``to``.
-        """
+        """Keep the optimiser state on the weights' device and dtype when torch moves or casts the model."""
         super()._apply(fn, recurse)
         if "_optimizer" in vars(self):
             # Loading puts the state of each parameter on that parameter's device.

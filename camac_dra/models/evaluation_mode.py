@@ -59,11 +59,7 @@ def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextMan
 
 
 def _warn_about_behaviour(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
-    """Warn the user about the consequences of always running ``model`` in evaluation mode.
-
-    One warning lists the layers that this mode affects, such as dropout. Another is issued if the model can
-    still give different outputs for the same observation. ``rows`` holds sample inputs for testing this.
-    """
+    """Warn about layers that evaluation mode affects, and about unrepeatable outputs for sample ``rows``."""
     name = type(model).__name__
     effects = _layer_effects(model)
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
@@ -116,10 +112,7 @@ def _describe_effect(layer: nn.Module) -> str | None:
 
 
 def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether ``forward`` always gives the same output for the same input row.
-
-    The output must be the same on a second call, and also when the row is part of a larger batch.
-    """
+    """Return whether ``forward`` gives the same outputs on a second call, and within a larger batch."""
     expected = forward(rows.clone())
     if _differ(expected, forward(rows.clone()), _TOLERANCE):
         return False
@@ -128,10 +121,7 @@ def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
 
 
 def _depends_on_mode(model: nn.Module, forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether the model's outputs or buffers differ between training mode and evaluation mode.
-
-    The check leaves the model unchanged.
-    """
+    """Return whether the outputs or buffers differ in training mode. The model is left unchanged."""
     expected = forward(rows.clone())  # first, since a buffer's shape may follow the batch
     buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
     try:

@@ -180,10 +180,7 @@ def num_features(shape: tuple[int, ...]) -> int:
 
 
 def _build_scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
-    """Return an observation scaler for inputs of ``shape``, or None if the policy needs no scaler.
-
-    The scaler leaves observations unchanged until its moments are set.
-    """
+    """Return a scaler for inputs of ``shape``, if one is needed. It is inactive until its moments are set."""
     if not config.training.normalize_observations or config.model.type == "market":
         return None  # the market model does its own scaling
     return (EntityScaler if len(shape) == 2 else ObservationScaler)(num_features(shape))
@@ -221,10 +218,7 @@ def _build_policy_layers(
 
 
 def _build_bidding_body(model: ModelConfig, resources: int, generator: Generator, size: int) -> Any:
-    """Build the main network of a bidding policy, which processes a feature vector for each of R resources.
-
-    The network maps (..., R, size) to (..., R, output_size).
-    """
+    """Build the body of a bidding policy, which maps (..., R, size) to (..., R, output_size)."""
     if model.body is None:
         return MLP(size, model.hidden_sizes, model.activation, generator)
     body_model = model.with_value("type", model.body)
@@ -424,10 +418,7 @@ class ModelTorso(nn.Module):
         return self.model.make_decider(actor) if isinstance(self.model, BaseModel) else None
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
-        """Load the state dict, including the ``places`` buffer that reorders observation features.
-
-        This buffer must be assigned explicitly, because torch does not load a buffer whose value is None.
-        """
+        """Load the state dict, and assign ``places`` explicitly: torch skips a buffer whose value is None."""
         self.places = state_dict.get(f"{prefix}places")
         super()._load_from_state_dict(state_dict, prefix, *rest)
 
@@ -458,10 +449,7 @@ def wrap_in_actor(model: nn.Module, space: spaces.Space[Any], seed: Seed = None)
 
 
 def _actor_via_forward(model: PolicyNetwork) -> Actor:
-    """Return an actor that calls the model's user-defined ``forward`` method.
-
-    The actor has no observation scaler, because ``forward`` scales the raw observations itself.
-    """
+    """Return an actor that calls the user's ``forward``. It has no scaler, since ``forward`` scales."""
     actor = Actor(model.actor.head, model.actor.input_shape, ModelTorso(model), None)
     actor.log_std = model.actor.log_std
     return actor

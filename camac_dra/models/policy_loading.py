@@ -86,10 +86,7 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
 def _load_checkpoint_policy(
     path: StrPath, trust: Trust, problem: EnvironmentConfig | None = None
 ) -> JointPolicy:
-    """Load the policy from a checkpoint folder, or from the best checkpoint of a run.
-
-    ``problem`` is the environment that the policy will act in. None means the training environment.
-    """
+    """Load a checkpoint's policy, or a run's best, to act in ``problem``: by default, that of training."""
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
     config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment", "coordination"))
@@ -210,11 +207,7 @@ def _transfer_obstacle(
     problem: EnvironmentConfig,
     new_shape: tuple[int, ...],
 ) -> str | None:
-    """Return the reason why a trained policy cannot control a different set of agents, or None if it can.
-
-    ``trained``, ``team`` and ``network`` describe the training run. ``problem`` is the new environment, and
-    ``new_shape`` is the shape of its observations.
-    """
+    """Return why a policy cannot act in ``problem``, with observations of ``new_shape``; None if it can."""
     if trained.environment.factory is not None or problem.factory is not None:
         return "both must be built-in problems, or both third-party environments"
     kinds = (trained.environment.observation_type, problem.observation_type)
@@ -304,10 +297,7 @@ class RecordedPolicy(JointPolicy):
         return {name: np.concatenate(parts) for name, parts in arrays.items()}
 
     def _split_components(self, actions: np.ndarray) -> dict[str, np.ndarray]:
-        """Split actions (num_steps, ..., parts) along the last axis, into one named array per component.
-
-        The result is empty if each action is a scalar.
-        """
+        """Split actions (num_steps, ..., parts) into a named array per component; none for scalar actions."""
         if actions.ndim == 1:
             return {}
         names = [name.replace("/", "%2F") for name in self._resource_ids]

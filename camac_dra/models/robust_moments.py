@@ -125,20 +125,14 @@ class RobustMoments:
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
-        """Return, for each feature, how far (F,) a value can be from ``pivot`` and never be an outlier.
-
-        ``pivot`` is the feature's typical value.
-        """
+        """Return how far (F,) a value can be from its feature's ``pivot`` and never be an outlier."""
         _, beyond = self._counts
         common = beyond > max(RARE_COUNT, RARE_SHARE * self.count)
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
         return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
     def _add_first_rows(self, rows: torch.Tensor) -> RobustMoments:
-        """Return the moments of the first batch of observations, ``rows`` (n, F).
-
-        A subsample of the batch determines ``pivot``, the typical value of each feature.
-        """
+        """Return the moments of the first ``rows`` (n, F), of which a subsample determines ``pivot``."""
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
         moments = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)

@@ -160,11 +160,7 @@ class PolicyMapping:
         return messages or self._space_differences(other)
 
     def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Describe the first difference between an agent's spaces in ``self`` and in ``other``.
-
-        Each agent's original observation and action spaces are compared, before they are padded to a common
-        size. Padding could make different spaces look equal.
-        """
+        """Describe the first difference in an agent's original spaces, which padding could hide."""
         if self.own_spaces is None or other.own_spaces is None:
             return {}
         pairs = zip(self.agent_ids, self.own_spaces.descriptions, other.own_spaces.descriptions, strict=True)

@@ -132,10 +132,7 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Do nothing when RLlib tries to delete an inactive agent from the episode.
-
-        Deletion is unnecessary, because the steps of inactive agents are excluded from the loss.
-        """
+        """Do nothing: an inactive agent need not be deleted, because the loss excludes its steps."""
 
 
 def without_mask(observation: Any) -> Any:

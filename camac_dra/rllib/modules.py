@@ -208,10 +208,7 @@ def _check_options_are_used(module: TorchRLModule) -> None:
 
 
 class _Catalog:
-    """A stub for RLlib's ``Catalog``, needed because RLlib asks it for the action distribution class.
-
-    RLlib's own catalog also builds networks. The RLModules here build theirs in ``setup`` instead.
-    """
+    """A stand-in for RLlib's ``Catalog`` that builds no networks. RLlib asks it for the distribution."""
 
     def __init__(self, **_: Any) -> None:
         """Ignore all arguments."""

@@ -229,10 +229,7 @@ def _constant_mapping(config: Any, agents: Sequence[Hashable]) -> list[str]:
 
 
 def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]:
-    """Return the modules named in ``mapping``, loaded with the learners' weights.
-
-    All of these modules must have the same architecture.
-    """
+    """Return the modules in ``mapping`` with the learners' weights. They must share one architecture."""
     modules = {name: algorithm.get_module(name) for name in dict.fromkeys(mapping)}
     for name, module in modules.items():
         if type(module) not in MODULES.values():
@@ -276,10 +273,7 @@ def _scales(actor: Any) -> bool:
 
 
 def _acting_weights(module: Any, team: PolicyMapping, connectors: Connectors) -> Weights:
-    """Return the actor's weights to store in a checkpoint.
-
-    The weights of the observation scaler are omitted if the actor does not scale its observations.
-    """
+    """Return the actor's weights for a checkpoint, without those of an unused observation scaler."""
     actor = module.actor
     scales = _scales(actor)
     expected = input_shape(network_config(module.model_config[NETWORK]).model, team)

@@ -29,10 +29,7 @@ _NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
 
 
 class _FromRaw(ObservationScaler):
-    """Observation scaler that starts out inactive.
-
-    Until `set_moments` provides a mean and a variance, observations are neither scaled nor clipped.
-    """
+    """Observation scaler that neither scales nor clips until `set_moments` is called."""
 
     limit: torch.Tensor
 

@@ -54,11 +54,7 @@ class _StrictLearner(Resumable, MaskedLoss):
         return super().postprocess_gradients(gradients_dict)
 
     def first_failure(self) -> Exception | None:
-        """Return this learner's first error, or None if it has had no error and its weights are finite.
-
-        An error from a failed update takes precedence. If no update has failed but a weight is NaN or
-        infinite, the result is a `TrainingDivergedError`.
-        """
+        """Return the first failed update's error, or a `TrainingDivergedError` for a non-finite weight."""
         try:
             for policy, module in self.module.items():
                 _check_finite(f"policy {policy!r}: weights", list(module.state_dict().values()))

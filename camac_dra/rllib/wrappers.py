@@ -137,10 +137,7 @@ class _Recording(VectorEnvironment):
 
 
 def _find_modifications(env: Any, arrays: bool) -> Iterator[str]:
-    """Step the environment with random actions, and report each modification that a custom class makes.
-
-    Yield the string "observations" if observations were modified, and "actions" if actions were modified.
-    """
+    """Play randomly, and yield "observations" or "actions" whenever a custom class modifies those."""
     core = env if arrays else env.unwrapped.core
     cls = type(core)
     core.__class__ = _Recording if cls is VectorEnvironment else type(cls.__name__, (cls, _Recording), {})
@@ -168,10 +165,7 @@ def _find_modifications(env: Any, arrays: bool) -> Iterator[str]:
 
 
 def _matches_recorded(observations: Any, core: _Recording) -> bool:
-    """Return whether ``observations`` equal the latest observations that the base environment recorded.
-
-    ``observations`` is an array (B, N, ...) or a dict keyed by agent.
-    """
+    """Return whether ``observations``, (B, N, ...) or by agent, equal those that the base class recorded."""
     if not isinstance(observations, dict):
         return np.array_equal(observations, core.recorded_observations)
     expected = dict(zip(core.agent_ids, core.recorded_observations[0], strict=True))

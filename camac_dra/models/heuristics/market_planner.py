@@ -100,10 +100,7 @@ class MarketPlanner(Heuristic):
 
     @staticmethod
     def _agent_prices(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
-        """Convert the capacity groups' prices (T, B, K, R) to the agents' prices (T, B, N or 1, R).
-
-        An agent's price is the highest price among the groups that the agent belongs to.
-        """
+        """Map the groups' prices (T, B, K, R) to the highest among each agent's groups (T, B, N or 1, R)."""
         return np.stack([env.constraints.groups.highest(period_price) for period_price in price])
 
     def _waiting_values(
@@ -114,11 +111,7 @@ class MarketPlanner(Heuristic):
         arrivals: np.ndarray,
         length: np.ndarray,
     ) -> np.ndarray:
-        """Estimate the value of leaving one more unit of work in the queue instead of serving it.
-
-        The result (T, B, N, R, L) has a value for the end of each of the T planning periods, and for each of
-        the L possible queue lengths. It is computed backwards from the last period.
-        """
+        """Return the value (T, B, N, R, L) of one more waiting unit after each period, by queue length."""
         holding = env.config.holding_cost
         loss = env.config.loss_cost
         value = np.empty((*arrivals.shape, self._lengths + 2))

@@ -121,10 +121,7 @@ class RecedingHorizon(Heuristic):
         return requests
 
     def _update_periods(self, env: VectorEnvironment) -> None:
-        """Divide the steps ahead into T planning periods, which stop at the end of the episode.
-
-        If the number of periods has changed, the `Planner` objects that solve the subproblems are rebuilt.
-        """
+        """Divide the episode's next steps into T periods, and rebuild the planners if T has changed."""
         starts = np.cumsum(self.periods) - self.periods
         lengths = np.minimum(self.periods, env.episode_length - env.state.time - starts)
         lengths = lengths[lengths > 0]
@@ -159,10 +156,7 @@ class RecedingHorizon(Heuristic):
         leaving: np.ndarray | None,
         max_backlog: np.ndarray | None,
     ) -> Outlook:
-        """Collect the forecasts that ``planner`` needs into an `Outlook`.
-
-        The result covers only that planner's agents and resources, in the environments listed in ``envs``.
-        """
+        """Return the forecasts for the ``planner``'s agents and resources in the environments ``envs``."""
         draw = env.state.draw
         periods = len(self._lengths)
         resources = len(planner.resources)
@@ -188,10 +182,7 @@ class RecedingHorizon(Heuristic):
         )
 
     def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
-        """Return the largest backlog (T, B, N, R) that the deadlines allow at the end of each period.
-
-        Returns None if the problem has no deadlines.
-        """
+        """Return the largest backlog (T, B, N, R) that the deadlines, if any, allow after each period."""
         recent = env.state.offer.recent
         patience = env.dynamics.patience  # type: ignore[attr-defined]  # the dynamics are queues
         if recent is None:
@@ -209,10 +200,7 @@ class RecedingHorizon(Heuristic):
         return np.broadcast_to(mean, (len(mean), env.num_envs, env.num_resources))
 
     def _departures(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return a mask (T, B, N) that is True for the planning period in which each agent is due to leave.
-
-        The mask is based on the departure times that the agents announce. Returns None if agents never leave.
-        """
+        """Return a mask (T, B, N) of the period of each announced departure; None if agents never leave."""
         announced = env.state.draw.announced
         if announced is None:
             return None

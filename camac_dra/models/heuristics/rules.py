@@ -107,10 +107,7 @@ class TunedAIMD(AIMD):
     max_window = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R): each agent's maximum request, capped at its AIMD window.
-
-        A window is measured in fair shares: a window of 2 allows twice an equal share of the capacity.
-        """
+        """Return the maximum requests (B, N, R), capped at the AIMD windows, which count fair shares."""
         return np.minimum(env.state.offer.most, self._window * env.state.fair_share)
 
 

@@ -163,10 +163,7 @@ class TracePlanner(Heuristic):
         )
 
     def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
-        """Return the largest backlog (T, B, C, R) that each class of agents may have after each period.
-
-        The backlog is limited by the deadlines and by the maximum queue length.
-        """
+        """Return the largest backlog (T, B, C, R) that deadlines and queue limits allow after a period."""
         classes = self._classes
         limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
         ends = self._ends
