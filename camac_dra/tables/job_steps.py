@@ -64,10 +64,7 @@ def _holds_slurm_ids(column: Column) -> bool:
 
 
 def _steps_of_listed_jobs(column: Column) -> np.ndarray:
-    """Return a mask (J,) of the job steps whose parent job also appears in ``column``.
-
-    For example, the id 4000.1 is marked if the column also contains the id 4000.
-    """
+    """Return a mask (J,) of the job steps, such as 4000.1, whose job, 4000, is also in ``column``."""
     jobs = pc.replace_substring_regex(column.texts, r"\.[^.]*$", "")
     listed = pc.is_in(jobs, column.texts).to_numpy(zero_copy_only=False)
     return _matches(column, _STEP) & np.append(listed, False)[column.codes]

@@ -122,10 +122,7 @@ def _resolve_column(table: Table, text: str | None, option: str) -> str | None:
 
 
 def _resolve_columns(table: Table, text: str, option: str) -> list[str]:
-    """Return the names of the columns that the user listed, separated by commas, in ``text``.
-
-    A column name may itself contain commas.
-    """
+    """Return the columns listed in ``text``, separated by commas. A name may itself contain commas."""
     names = _names(table)
     parts = text.split(",") if text else []
     resolved = []

@@ -190,12 +190,7 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
 def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Renumber the agent and resource indices in ``cells`` to match the final lists of names in ``demand``.
-
-    ``cells`` holds one pair (agent indices, resource indices) per amount column. These indices refer to
-    ``names``, which holds the agent names and the resource names before any totals were dropped. An agent or
-    resource that was dropped gets the index -1.
-    """
+    """Renumber ``cells`` from the agent and resource ``names`` to those of ``demand``; -1 if dropped."""
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
     return [(agents[agent], resources[resource]) for agent, resource in cells]
@@ -250,10 +245,7 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
 
 
 def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
-    """Raise `TraceError` if the demand has too few steps or is too large.
-
-    ``stepped`` is true if the user passed ``--step``.
-    """
+    """Raise `TraceError` if the demand has too few steps or is too large. ``stepped`` means ``--step``."""
     if shape[0] < MIN_STEPS:
         columns = abridge(map(repr, roles.when.names), " and ")
         advice = (
@@ -279,11 +271,9 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 
 
 def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
-    """Determine which agent and which resource each amount in the table belongs to.
+    """Return the agent names, the resource names, and each amount column's pair of indices into them.
 
-    Return the agent names, the resource names, and a list of indices into those names. The list has one pair
-    (agent index, resource index) per amount column. An index is an array (J,) if it varies from row to row,
-    and a single integer if it is the same for the whole column.
+    An index is an array (J,) if it varies from row to row, and otherwise an integer.
     """
     names = [column.name for column in roles.amounts]
     if roles.agent is None and roles.resource is None:
@@ -299,10 +289,7 @@ def _index_cells(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[t
 
 
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
-    """Sort the names that occur in the rows, and return ``(indices, names)``.
-
-    ``indices`` (J,) gives the position of each row's name in the sorted list ``names``.
-    """
+    """Return each row's index (J,) among the sorted names that occur, and those names."""
     alike, names = pd.factorize(np.array(column.names(), object))  # 12 and 12.0 are one name
     left = np.unique(alike[pd.unique(codes)])
     order = sorted(range(len(left)), key=lambda place: names[left[place]].casefold())
@@ -324,10 +311,7 @@ def _count_steps(grid: Grid, rows: Rows) -> int:
 def _aggregate(
     grid: Grid, rows: Rows, cells: Sequence[tuple[Any, Any]], shape: tuple[int, int, int]
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Aggregate the table's rows into the demand per step, agent and resource.
-
-    Return two arrays (T, N, R): the demand, and the number of rows that contributed to each entry.
-    """
+    """Return the demand (T, N, R), and the number of rows (T, N, R) that contributed to each entry."""
     amounts = np.zeros(shape)
     number = np.zeros(shape, np.int32)
     place = grid.places(rows.times)
@@ -364,10 +348,7 @@ def _aggregate(
 
 
 def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
-    """Return the mean of the measurements for each step, agent and resource (T, N, R).
-
-    A step without a measurement gets the previous mean, provided that the gap is at most ``steps`` long.
-    """
+    """Return the mean measurements (T, N, R). The previous mean fills gaps of up to ``steps`` steps."""
     place = np.arange(len(amounts), dtype=np.int32).reshape(-1, 1, 1)
     last = np.maximum.accumulate(np.where(number > 0, place, -1), axis=0)
     following = np.minimum.accumulate(np.where(number > 0, place, len(amounts))[::-1], axis=0)[::-1]
@@ -409,10 +390,7 @@ def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
 
 
 def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
-    """Return a warning if one agent's amounts (T, N) are close to the sum of all other agents' amounts.
-
-    The warning is given only if there are many agents, and the match holds in nearly every step.
-    """
+    """Return a warning if one of many agents' amounts (T, N) nearly always match the sum of the others'."""
     top = int(amounts.sum(axis=0).argmax())
     own = amounts[:, top]
     others = amounts.sum(axis=1) - amounts[:, top]
@@ -423,11 +401,7 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
 
 
 def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
-    """Return a message for the user if some rows last beyond the end of the demand trace.
-
-    The trace has ``count`` steps. The message says how much demand is lost by cutting those rows off. The
-    result is a list with that one message, or an empty list.
-    """
+    """Return a note on the demand that is cut off, if any rows last beyond the trace's ``count`` steps."""
     if grid.form not in LASTING or rows.durations is None:
         return []
     ends = rows.times + rows.durations
@@ -444,10 +418,7 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:
-    """Return messages for the user about missing and duplicate rows.
-
-    ``number`` (T, N, R) is the number of table rows for each step, agent and resource.
-    """
+    """Return notes on missing and duplicate rows, given the ``number`` (T, N, R) of rows in each cell."""
     notes = []
     missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):

@@ -64,11 +64,7 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
-    """Decide which kind of record the rows are, such as events or jobs, and store it in ``grid.form``.
-
-    On entry, ``grid.form`` is a guess based on the rows' times alone. This function revises the guess by
-    examining the rows' amounts and durations.
-    """
+    """Revise ``grid.form``, a guess from the rows' times alone, by their amounts and durations."""
     used_up = rows.counted or any(
         column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
     )
@@ -90,10 +86,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 
 def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
-    """Return a table's grid of time steps, and adjust the rows' times to fit the grid.
-
-    The adjustment removes the effects of daylight saving time and of months with different lengths.
-    """
+    """Return the grid of steps, and adjust the rows' times for daylight saving and uneven months."""
     dates = roles.when.dates
     submitted = rows.durations is not None and is_submission(roles.when.names[0])  # jobs keep exact times
     months = None
@@ -146,10 +139,7 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
 
 
 def _divide_by_runtime(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
-    """Convert amounts such as GPU-hours to a number of GPUs, by dividing them by each job's runtime.
-
-    ``seconds`` (J,) holds the runtimes.
-    """
+    """Convert amounts such as GPU-hours to GPUs, by dividing them by the runtimes ``seconds`` (J,)."""
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:
             rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)

@@ -295,10 +295,7 @@ class Trace:
         return (cells[index] for cells in self._read_chunks([index]))
 
     def _read_chunks(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
-        """Yield the table in chunks, each a data frame of unparsed text that is indexed by line number.
-
-        Each chunk includes the requested ``columns``, and may include others.
-        """
+        """Yield chunks of unparsed text, indexed by line number, with at least the requested ``columns``."""
         if self._part is not None:
             return iter([self._part])
         return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)

@@ -45,11 +45,7 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
 
 
 def _describe_time(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
-    """Return the text that summarizes a table's times for the user.
-
-    It gives the time range, the number of steps and the step length. It also names any columns that hold
-    the rows' end times or durations.
-    """
+    """Describe the time range, the steps and any columns of end times or durations, for the user."""
     length = format_step(demand.step_seconds)
     midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
     first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)
@@ -65,10 +61,7 @@ def _describe_time(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
 
 
 def _describe_agents(demand: Demand) -> str:
-    """Describe each agent's share of the demand, largest share first.
-
-    An agent's share is computed for each resource, and then averaged over the resources with equal weights.
-    """
+    """Describe each agent's share of the demand, averaged over the resources, largest share first."""
     if len(demand.agents) == 1:
         return demand.agents[0]
     totals = demand.amounts.sum(axis=0)  # (N, R)

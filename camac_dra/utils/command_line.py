@@ -191,10 +191,7 @@ def _early_exit_code(error: SystemExit) -> int:
 
 
 def _stdout_exit_code(stdout: TolerantStream) -> int:
-    """Return 0 if all writes to standard output succeeded.
-
-    If a write failed, print an error and return a non-zero exit code.
-    """
+    """Return 0 if all writes to standard output succeeded; else print an error and return its code."""
     stdout.flush()
     error = stdout.loss()
     if error is None:
@@ -205,10 +202,7 @@ def _stdout_exit_code(stdout: TolerantStream) -> int:
 
 
 def _print_error(message: str) -> None:
-    """Write a message to standard error.
-
-    Standard output is flushed first, so that the lines stay in order if both streams go to the same log.
-    """
+    """Write to standard error after flushing standard output, so that a shared log stays in order."""
     sys.stdout.flush()
     sys.stderr.write(f"{message}\n")
 

@@ -401,10 +401,7 @@ def _temporary_path(target: Path) -> Path:
 
 
 def _sync(path: Path) -> None:
-    """Flush a file's contents or a folder's entries to disk.
-
-    On Windows, folders are skipped, because Windows cannot flush a folder.
-    """
+    """Flush a file's contents or a folder's entries to disk. Windows cannot flush a folder."""
     windows = sys.platform == "win32"
     if windows and path.is_dir():
         return

@@ -214,10 +214,7 @@ class AgentColumns:
 
 
 def _agent_score(column: Column) -> float:
-    """Score how likely a column is to name the agents.
-
-    The score depends on the heading, on the number of distinct names, and on how often each name occurs.
-    """
+    """Score how likely a column is to name the agents, by its heading and the frequencies of its names."""
     rows = len(column.codes)
     num_names = column.distinct
     name = column.name
@@ -292,10 +289,7 @@ def _may_be_code(column: Column) -> bool:
 
 
 def _looks_like_counts(column: Column) -> bool:
-    """Return whether a column's large numbers occur less often than its small numbers.
-
-    This pattern is typical of counts, but not of IDs.
-    """
+    """Return whether large numbers are rarer in a column than small ones, as with counts but not IDs."""
     rows = pd.Series(_rows_per_value(column))
     if column.distinct < _MAX_RANGE_LABELS or column.has_topic("code") or rows.nunique() == 1:
         return False

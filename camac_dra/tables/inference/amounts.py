@@ -161,11 +161,7 @@ class Amounts:
         return [one for one in chosen if one not in aside], chosen if aside else []
 
     def _find_superset(self, chosen: Sequence[Column]) -> list[Column]:
-        """Find a column that appears to count everything in one of the ``chosen`` columns, and more.
-
-        For example, a column headed "total" includes the amounts in a column headed "total ICU". Return a
-        list with the first such column, or an empty list if there is none.
-        """
+        """Return at most one column that includes a ``chosen`` one and more, as "total" does "total ICU"."""
         return [
             whole
             for whole in self._at_least(UNKNOWN.points)[:MAX_COMPARED]
@@ -325,10 +321,7 @@ class Amounts:
                 self.ranks[mean] = Rank(0.0, "the mean of the others")
 
     def _drop_conversions(self) -> None:
-        """Drop columns that merely convert a known quantity, such as energy, to a different unit.
-
-        A column is dropped only if its own heading is not recognized.
-        """
+        """Drop columns with unrecognized headings that repeat a known quantity in another unit."""
         if len(self.ranks) <= MAX_COMPARED:
             for column, named in product(self._with_rank(UNKNOWN), self._with_rank(QUANTITY)):
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
@@ -404,10 +397,7 @@ def _words_outside_topic(column: Column, topic: str) -> tuple[str, ...]:
 
 
 def _has_only_topics(column: Column, *topics: str) -> bool:
-    """Return whether a column's heading consists only of words from the given vocabulary lists.
-
-    ``topics`` are keys of `vocabulary.WORDS`. The word "of" is always allowed.
-    """
+    """Return whether a heading consists only of "of" and words of the ``topics`` in `vocabulary.WORDS`."""
     return all(word == "of" or any(has_topic(word, topic) for topic in topics) for word in words(column.name))
 
 

@@ -165,10 +165,7 @@ def _names_time_limit(column: Column) -> bool:
 
 
 def _is_time_of_day(column: Column) -> bool:
-    """Return whether cells such as 09:30 are times of day rather than durations.
-
-    A column of mostly small values is assumed to hold durations.
-    """
+    """Return whether cells such as 09:30 are times of day. Mostly small values count as durations."""
     if column.kind is not Kind.CLOCK or column.has_topic("run"):
         return False
     return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)

@@ -234,10 +234,7 @@ class Sample:
 
     @cached_property
     def _calendar(self) -> list[np.ndarray]:
-        """The calendar fields (J,) of the rows: year, month, day, weekday, hour and time of day.
-
-        Fields with fewer than three distinct values are omitted.
-        """
+        """The rows' calendar fields (J,), from year to time of day, that have three or more values."""
         stamps = self._stamps
         minutes = stamps.hour * 60 + stamps.minute
         parts = (stamps.year, stamps.month, stamps.day, stamps.day_of_week, stamps.hour, minutes)

@@ -116,11 +116,7 @@ def by_heading(column: Column) -> Rank:
 
 
 def _rank_time_or_status(column: Column) -> Rank | None:
-    """Return a rank for a column that appears to hold a time or a status rather than a quantity.
-
-    Examples are a month, a number of hours worked and a status code. Both the heading and the values are
-    examined. Return None for all other columns.
-    """
+    """Return a rank if a column holds a time or a status, such as a month or a status code; else None."""
     low = np.nanmin(column.values)
     high = np.nanmax(column.values)
     if is_calendar(column.name) and (
@@ -174,10 +170,7 @@ def _is_row_number(column: Column) -> bool:
 
 
 def _is_serial_number(column: Column) -> bool:
-    """Return whether a column's integers go up by 1 whenever they change, as receipt numbers do.
-
-    Consecutive rows may share a number, as the items on one receipt do.
-    """
+    """Return whether a column's integers go up by 1 whenever they change, as receipt numbers do."""
     if not column.whole or column.distinct <= _MAX_STATES:
         return False
     steps = np.diff(column.rows())
@@ -186,10 +179,7 @@ def _is_serial_number(column: Column) -> bool:
 
 
 def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
-    """Return whether ``values`` (J,) repeat the rows' ``durations`` (J,), possibly in another unit.
-
-    The units tried are seconds, minutes, hours and days.
-    """
+    """Return whether ``values`` (J,) repeat the ``durations`` (J,) in seconds, minutes, hours or days."""
     if durations is None:
         return False
     known = np.isfinite(durations) & (durations > 0) & (values > 0)
@@ -220,11 +210,7 @@ def _penalty_reason(
 
 
 def _unrecognized_penalty_reason(column: Column, sample: Sample, *, readings: bool) -> str:
-    """Return a short reason to doubt that a column holds demand, or "" if there is no reason.
-
-    These extra checks of the values are for columns whose heading has no recognized meaning. For example, a
-    column that contains only 0 and 1 gives the reason "yes or no".
-    """
+    """Return a short reason to doubt that the values under an unrecognized heading are demand, or ""."""
     if {*column.values} <= {0.0, 1.0}:
         return "yes or no"
     if sample.is_calendar(column):

@@ -223,10 +223,7 @@ def _apply_time_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandid
 
 
 def _has_unparsed_times(column: Column) -> bool:
-    """Return whether a column appears to hold times in a format that could not be parsed.
-
-    Such a column has a heading that suggests times, and cells that contain digits.
-    """
+    """Return whether a column has a heading that suggests times, and unparsed cells with digits."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
         column.kind is Kind.NAME
@@ -237,10 +234,7 @@ def _has_unparsed_times(column: Column) -> bool:
 
 
 def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
-    """Choose the agent column and the resource column, and store them in ``roles``.
-
-    If a second column scores nearly as well as a chosen one, it is stored as an alternative.
-    """
+    """Store the agent and resource columns in ``roles``, and any close runner-up as an alternative."""
     by_name = {column.name: column for column in candidates.sample.columns}
     roles.agent, other = (
         candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)
@@ -330,10 +324,7 @@ def _levels_confidence(
 
 
 def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sample: Sample) -> list[str]:
-    """Return the names of the amount columns, and record any alternative choice in ``roles``.
-
-    The list is empty if the demand is measured by counting rows.
-    """
+    """Return the amount columns' names, none if rows are counted, and record any alternative in ``roles``."""
     columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.has_topic("held")]
     if overrides.resource is None and len(columns) > 1:
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
@@ -478,10 +469,7 @@ def _use_difference(roles: Roles, larger: Column, smaller: Column) -> None:
 
 
 def _unused_reason(column: Column) -> str:
-    """Return the explanation that tells the user why a column is not used.
-
-    This function handles only the columns that were never scored as possible amounts.
-    """
+    """Return the reason to show for not using a column that was never scored as a possible amount."""
     if column.kind in (Kind.CLOCK, Kind.LENGTH):
         return DURATION.why
     if column.kind is Kind.NUMBER and by_heading(column) == DURATION and not rises(column.rows()):

@@ -143,10 +143,7 @@ def find_time(
 def _candidates(
     columns: Sequence[Column], selection: Sequence[str], *, plain: bool
 ) -> Iterator[TimeCandidate]:
-    """Yield each column, or combination of columns, that could hold the rows' timestamps.
-
-    A date column is combined with a time-of-day column if the table has a suitable one.
-    """
+    """Yield each column, or combination such as date and time of day, that could hold the timestamps."""
     whole = [
         *filter(
             None, (_time_in_column(one, selected=one.name in selection[:1], plain=plain) for one in columns)
@@ -165,11 +162,7 @@ def _candidates(
 
 
 def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandidate | None:
-    """Interpret one column as the rows' timestamps, or return None if it does not appear to hold times.
-
-    ``selected`` is true if the user named this column as the time. Numbers are then accepted as times even
-    if neither the heading nor the values suggest a time.
-    """
+    """Read a column as timestamps, or return None. If the user ``selected`` it, any numbers are accepted."""
     if column.kind is Kind.TIME:
         durations = None if column.until is None else column.rows(column.until - column.values)
         return TimeCandidate(
@@ -235,10 +228,7 @@ def _seconds(dates: pd.Series) -> np.ndarray:
 
 
 def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
-    """Build dates from a year column plus a month (and optionally day), week or quarter column.
-
-    Return a list with one time candidate, or an empty list if the table has no such columns.
-    """
+    """Return at most one candidate, built from a year column and month (and day), week or quarter columns."""
     by_part = dict[str, tuple[str, np.ndarray]]()  # by part: its column and numbers (J,)
     for part in _PARTS:
         free = [one for one in columns if one.name not in [name for name, _ in by_part.values()]]
@@ -331,10 +321,7 @@ def _combine_with_times_of_day(
 
 
 def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Convert a column of clock times, hours or period numbers to seconds since midnight (J,).
-
-    Return None if the column does not hold times of day.
-    """
+    """Convert clock times, hours or period numbers to seconds since midnight (J,); None for other columns."""
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
     values = column.rows()
@@ -392,10 +379,7 @@ def _start_to_end(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
 
 
 def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Return whether each time in ``one`` is the start of the month of the matching time in ``other``.
-
-    For example, ``one`` holds 2024-03-01 in a row where ``other`` holds 2024-03-17.
-    """
+    """Return whether each time in ``one`` is the start of the month of the matching time in ``other``."""
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
     fine = other.times[both][:_SAMPLE]
@@ -479,10 +463,7 @@ def _add_durations(
 
 
 def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
-    """Fill the empty cells of one end-time column with the values of another.
-
-    This handles logs that have separate end columns for finished jobs and failed jobs.
-    """
+    """Fill an end-time column's empty cells from another, for logs with one for failed jobs."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
     either = other.has_topic("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())

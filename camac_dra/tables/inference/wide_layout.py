@@ -77,10 +77,7 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
 
 
 def _stack_columns(columns: Sequence[Column]) -> Column:
-    """Flatten C numeric columns of J rows each into one column (J * C,), in row-major order.
-
-    All values are converted to the same unit.
-    """
+    """Flatten C numeric columns of J rows into one column (J * C,) of one unit, in row-major order."""
     unit = Counter(one.unit for one in columns).most_common(1)[0][0]
     texts = pa.concat_arrays([one.texts for one in columns]).dictionary_encode()
     places = np.split(texts.indices.to_numpy(), np.cumsum([one.distinct for one in columns])[:-1])

@@ -101,10 +101,7 @@ def _iso_texts(stamps: pa.Array) -> pa.Array:
 
 
 def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
-    """Return a time zone's UTC offset in minutes (T,) at each time in ``utc`` (T,).
-
-    The time zone is taken from the Arrow timestamp type ``kind``.
-    """
+    """Return the UTC offset in minutes (T,) of the time zone of ``kind`` at each time in ``utc`` (T,)."""
     times = pd.DatetimeIndex(utc.clip(*_ZONED_YEARS))
     try:
         zone = kind.to_pandas_dtype().tz

@@ -214,10 +214,7 @@ def _align_forecasts(table: PriceTable, steps: _Steps, notes: list[str]) -> np.n
 
 
 def _demand_steps(demand: Demand, table: PriceTable, local: tzinfo | None, notes: list[str]) -> _Steps:
-    """Return the start times and the length of the demand's steps, in seconds.
-
-    If both the demand and the prices have plain numbers as times, those numbers are used unconverted.
-    """
+    """Return the demand's steps in seconds, or unconverted if both tables have plain numbers as times."""
     numbered = not table.dated and table.cycle is None
     if demand.dated and demand.step_seconds is not None:
         if numbered:
@@ -329,10 +326,7 @@ def _one_cycle(series: PriceSeries, cycle: float) -> PriceSeries:
 
 
 def _shift_to_priced_year(table: PriceTable, steps: _Steps, notes: list[str]) -> _Steps:
-    """Move the demand's time steps to the nearest year in which ``table`` has prices for the same dates.
-
-    If there is no such year, the steps are returned unchanged.
-    """
+    """Move the steps to the nearest year with prices for the same dates, if there is one."""
     series = table.series[0]
     dates = dates_of(steps.starts)
     year = dates[0].year
@@ -355,10 +349,7 @@ def _can_fill(covered: np.ndarray, step_seconds: float) -> bool:
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
-    """Find the longest run of steps without a price, and return its first index and its length.
-
-    ``covered`` (T,) is the fraction of each step that has a price.
-    """
+    """Return the start and length of the longest run without a price, given each step's coverage (T,)."""
     edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= _TINY, [False]])))
     if not len(edges):
         return 0, 0

@@ -175,11 +175,9 @@ def _parse_day_name(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Find the column that gives the day of the week, and convert its cells to weekday numbers.
+    """Return the column of weekdays, or ``(None, [])``, and the day numbers of its D distinct cells.
 
-    Return the column, and a list of weekday numbers for each of its D distinct cells. For example, "Mon-Wed"
-    gives [0, 1, 2]. An empty list is appended for empty cells, which makes D + 1 lists in all. Return
-    ``(None, [])`` if there is no such column.
+    "Mon-Wed" gives [0, 1, 2]. An empty list for empty cells comes last, which makes D + 1 lists.
     """
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:
@@ -198,10 +196,7 @@ def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column 
 
 
 def _times_of_day(column: Column) -> np.ndarray | None:
-    """Convert a column of times of day, or of hour numbers, to seconds since midnight (J,).
-
-    Return None if the column holds anything else.
-    """
+    """Convert times of day or hour numbers to seconds since midnight (J,); None for other columns."""
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
     named = any(map(column.has_topic, ("hour", "start", "end")))

@@ -63,10 +63,7 @@ def _active_steps(known: np.ndarray) -> np.ndarray:
 
 
 def _interpolate(values: np.ndarray, known: np.ndarray, missing: np.ndarray, per_day: int) -> None:
-    """Fill in the missing ``values`` (T,) in place, by interpolating from the same time of day on other days.
-
-    If no day has a value at that time, interpolate from the nearest steps instead.
-    """
+    """Interpolate missing ``values`` (T,) in place from the same time on other days, or else nearby steps."""
     steps = np.arange(len(values))
     period = max(1, per_day)
     values[missing] = np.interp(steps[missing], steps[known], values[known])

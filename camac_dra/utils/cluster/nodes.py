@@ -192,12 +192,9 @@ def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None,
 
 
 def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> tuple[str, str, bool]:
-    """Describe why the cluster cannot schedule ``bundles``: it has too few free cores or GPUs.
+    """Return a message on the missing cores or GPUs, an option that avoids it, and whether it is final.
 
-    Returns:
-        A tuple of three items. The first is a message that states the shortage. The second is a command-line
-        option that the user can pass to avoid the shortage. The third is True if the cluster would be too
-        small even if it were idle.
+    A shortage is final if the cluster would be too small even if it were idle.
     """
     free = ray.available_resources()
     total = ray.cluster_resources()

@@ -124,10 +124,7 @@ def _start(num_cpus: int) -> None:
 
 
 def _summarize_error(error: Exception) -> str:
-    """Return a one-line summary of an error, which is normally the first line of its message.
-
-    If the first line ends in a colon, all lines of the message are joined into one.
-    """
+    """Return the first line of an error's message, or all its lines joined if the first ends in a colon."""
     first = str(error).strip().partition("\n")[0]
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
 
@@ -157,10 +154,7 @@ def _connect(address: str, files: Iterable[str], configs: Sequence[Config], code
 
 
 def _check_address(address: str) -> None:
-    """Fail fast if this machine cannot join the cluster at HOST:PORT.
-
-    Without this check, Ray would keep retrying for minutes.
-    """
+    """Fail fast if this machine cannot join the cluster at HOST:PORT. Ray would retry for minutes."""
     if address.startswith(("http://", "https://")):
         raise ValueError(
             "this is a Ray dashboard URL, which is meant for `ray job submit`. The head node usually "

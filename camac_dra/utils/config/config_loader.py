@@ -212,10 +212,7 @@ def _read(
 
 
 def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
-    """Apply the preset named ``size`` from the ``sizes`` section of the configuration.
-
-    Returns the resulting settings and their `Origin`.
-    """
+    """Return the settings and their `Origin` after applying the preset ``size`` of the ``sizes`` section."""
     unsized = {name: section for name, section in data.items() if name not in ("about", "sizes")}
     if size is None:
         return unsized, origin

@@ -17,12 +17,9 @@ AGENTS = "num_agents"
 
 
 class _LazySize:  # noqa: PLW1641 (never used as a key)
-    """A placeholder for the observation size, which is computed on first use.
+    """The observation size, which compares and prints as an integer but is computed on first use.
 
-    The size depends on the topology, the scenario and the scenario's data files, so computing the size
-    requires building the environment. In comparisons and in ``repr``, the placeholder behaves like the
-    integer size. A dict that contains the placeholder therefore compares and prints as if it contained the
-    integer.
+    Computing it requires building the environment, with its topology, scenario and data files.
     """
 
     def __init__(self, problem: EnvironmentConfig) -> None:
@@ -95,11 +92,7 @@ class _Values(ValuesView[Any]):
 
 
 class _SectionDict(_ObservedDict):
-    """A section of a loaded configuration, or a mapping nested in such a section.
-
-    A value may be stored as a `_LazySize` placeholder. Reading that value returns the computed integer.
-    Copying a section gives a plain dict.
-    """
+    """A section or nested mapping, which resolves `_LazySize` values on reading. Its copy is a plain dict."""
 
     def __init__(self, root: LoadedConfig, content: Mapping[str, Any]) -> None:
         super().__init__({name: _wrap(root, value) for name, value in content.items()})
@@ -132,10 +125,7 @@ class _SectionDict(_ObservedDict):
 
 
 def _wrap(root: LoadedConfig, value: Any) -> Any:
-    """Wrap a dict so that every change to it is reported to ``root``, the enclosing configuration.
-
-    If ``value`` is not a dict, it is returned unchanged.
-    """
+    """Wrap a dict so that it reports every change to ``root``. Other values are returned as they are."""
     return _SectionDict(root, value) if isinstance(value, dict) else value
 
 
@@ -272,10 +262,7 @@ def _is_stale(stored: Any, effective: Any) -> bool:
 
 
 def _flatten(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of all sections as plain data, keyed by dotted path.
-
-    `_LazySize` placeholders are returned as they are, so the observation size is not computed.
-    """
+    """Return all settings as plain data by dotted path, leaving `_LazySize` placeholders uncomputed."""
     settings: dict[str, Any] = {}
     for prefix, section in config.items():
         if isinstance(section, Mapping):

@@ -258,10 +258,7 @@ def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[st
 
 
 def _hint(node: Node, value: Any) -> str:
-    """Return a hint on how to correct an invalid value, or an empty string.
-
-    The hint suggests adding quotes, removing quotes, or using the closest valid choice.
-    """
+    """Return a hint to add quotes, remove them or use the closest valid choice; else an empty string."""
     if not isinstance(value, str):
         takes_text = any(
             option.get("type") == "string" and "const" not in option

@@ -95,10 +95,7 @@ def plot_panels(contents: Sequence[Panel]) -> Figure:
 
 
 def _draw(axes: Axes, panel: Panel) -> None:
-    """Draw each series of ``panel`` as a line.
-
-    If the panel has more than `MAX_LINES` series, they are summarised as quantile bands instead.
-    """
+    """Draw each series of ``panel`` as a line, or more than `MAX_LINES` of them as quantile bands."""
     if len(panel.lines) > MAX_LINES:
         _draw_bands(axes, panel.lines)
         return
@@ -118,11 +115,7 @@ def _draw(axes: Axes, panel: Panel) -> None:
 
 
 def _draw_bands(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
-    """Summarise many series in one plot, instead of drawing a line for each.
-
-    At each step, the plot shows the median across the series, a band from the 10th to the 90th percentile,
-    and a band from the minimum to the maximum. The series with the highest mean is also drawn as a line.
-    """
+    """Plot the median, middle 80 % and full range of many series, and the one with the highest mean."""
     steps = max(map(len, lines.values()))
     stacked = np.full((len(lines), steps), np.nan)
     for row, values in zip(stacked, lines.values(), strict=True):
@@ -180,10 +173,7 @@ def _sample_edges(topology: Any) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
-    """Draw the edges, and color them by weight unless all weights are equal.
-
-    ``ends`` (E, 2, 2) holds the coordinates of each edge's two endpoints. ``weights`` has shape (E,).
-    """
+    """Draw edges between their ``ends`` (E, 2, 2), colored by their ``weights`` (E,) if those differ."""
     from matplotlib.cm import ScalarMappable
     from matplotlib.collections import LineCollection
     from matplotlib.colors import LinearSegmentedColormap
@@ -251,10 +241,7 @@ def _compute_layout(topology: Any) -> np.ndarray:
 
 
 def _cap_infinite_distances(distances: np.ndarray) -> np.ndarray:
-    """Give unconnected pairs of agents a finite distance, so that the graph can be laid out.
-
-    Each infinite distance is replaced by a value somewhat above the largest finite distance.
-    """
+    """Give unconnected pairs a distance somewhat above the largest finite one, for the layout."""
     return np.where(
         np.isfinite(distances), distances, 1.3 * distances[np.isfinite(distances)].max(initial=1.0)
     )

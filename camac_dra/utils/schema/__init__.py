@@ -411,10 +411,7 @@ class Config(Section):
         return {f"environment.{name}" for name in names}
 
     def _set(self, path: str, value: Any) -> None:
-        """Set the value at a dotted path.
-
-        The enclosing section is copied first, because other configurations may share that section.
-        """
+        """Set the value at a dotted path in a copy of its section, which other configurations may share."""
         section, _, name = path.partition(".")
         object.__setattr__(self, section, getattr(self, section).with_value(name, value))
 

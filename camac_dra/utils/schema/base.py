@@ -192,10 +192,7 @@ def shown(value: Any) -> str:
 
 
 def _accept_lists(schema: Any) -> None:
-    """Modify a pydantic core schema so that tuple and set fields also accept lists.
-
-    YAML represents these values as lists. The types of the elements are still checked strictly.
-    """
+    """Make a pydantic core schema's tuples and sets accept YAML's lists. Elements stay strictly typed."""
     if isinstance(schema, dict):
         if schema.get("type") in ("tuple", "set", "frozenset"):
             schema["strict"] = False

@@ -374,11 +374,7 @@ class EnvironmentConfig(ForeignProblem):
                 yield path, f"must be one of the resources ({valid}), got {name!r}.{hint}"
 
     def _check_deadlines_and_quotas(self) -> Iterator[tuple[str, str]]:
-        """Yield (path, message) for each problem with the agents' deadlines or quotas.
-
-        If ``patience`` is set, it must give every agent a valid deadline. A quota is a capacity group with
-        ``lent: true``, and each agent may belong to at most one such group.
-        """
+        """Yield (path, message) if an agent lacks a valid ``patience``, or is in several lent groups."""
         patience = {} if self.patience is None else self.patience
         if not isinstance(patience, dict):
             patience = dict.fromkeys(self.agent_ids, patience)
@@ -543,9 +539,6 @@ class EnvironmentConfig(ForeignProblem):
 
 
 def _parse_index(prefix: str, name: str) -> int:
-    """Return the number at the end of a generated name, such as 3 for ``agent_3``.
-
-    The result is -1 unless ``name`` consists of ``prefix``, an underscore and a number.
-    """
+    """Return the 3 of a generated name such as ``agent_3``, or -1 for any other name or ``prefix``."""
     before, _, number = name.rpartition("_")
     return int(number) if before == prefix and re.fullmatch("0|[1-9][0-9]{0,17}", number) else -1

@@ -112,11 +112,7 @@ def _is_text(text: str, tag: str, node: Node | None) -> bool:
 
 
 def _keep_text(value: yaml.Node, node: Node | None) -> None:
-    """Tag the scalars in a YAML ``value`` as strings wherever the JSON schema ``node`` expects text.
-
-    For example, a name such as ``007`` then stays a string instead of becoming a number. Nested lists and
-    mappings are processed too.
-    """
+    """Tag the scalars in a YAML ``value``, such as ``007``, as strings wherever ``node`` expects text."""
     if node is None:
         return
     if isinstance(value, yaml.ScalarNode):

@@ -39,10 +39,7 @@ class _Loader(yaml.SafeLoader):
     yaml_implicit_resolvers: dict[Any, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        """Construct the value of a YAML node.
-
-        If the node's text is invalid for its tag, raise a YAML error that gives the node's position.
-        """
+        """Construct a node's value; if its text is invalid for its tag, raise an error with its position."""
         try:
             return super().construct_object(node, deep)
         except (ArithmeticError, AttributeError, LookupError, TypeError, ValueError) as error:
@@ -56,10 +53,7 @@ class _Loader(yaml.SafeLoader):
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        """Construct a mapping, and raise an error if it has a duplicate key.
-
-        By default, PyYAML accepts duplicate keys and keeps the last value.
-        """
+        """Construct a mapping, and reject duplicate keys, of which PyYAML would keep the last."""
         first: dict[Any, int] = {}
         for key, _ in node.value:
             if key.tag == "tag:yaml.org,2002:merge":

@@ -111,11 +111,7 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return the real header of a table whose first row, ``first``, is only a title.
-
-    A row counts as a title if it has too few cells to be the header. The result is None if ``first`` is not a
-    title, or if no header is found below it.
-    """
+    """Return the header below the row ``first`` if that has too few cells to be more than a title."""
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:
         return None

@@ -55,10 +55,7 @@ def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
 
 
 def _layout_for(separator: str, head: str) -> TextLayout | None:
-    """Detect a table's layout from ``head``, the start of its text, using ``separator`` as the delimiter.
-
-    The result is None if the text does not look like a table with that delimiter.
-    """
+    """Detect a table's layout from its ``head``; None if that is no table with this ``separator``."""
     rows, begins = first_rows(head, separator)
     width = Counter(len(row) for row in rows if any(row)).most_common(1)[0][0] if any(map(any, rows)) else 0
     if width < 2:

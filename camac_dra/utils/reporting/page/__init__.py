@@ -257,11 +257,7 @@ def format_compact(value: float, digits: int = 4) -> str:
 
 
 def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int) -> dict[str, Any]:
-    """Return the data that the template needs to draw a shaded area behind a chart's curves.
-
-    The area lies between ``line`` and zero, and has its own y-axis. The data includes the area's outline and
-    the ticks of that axis. Coordinates are percentages of the chart's width and height.
-    """
+    """Return the outline and own y-axis of the area under ``line``, in percent of the chart's size."""
     x, y, *_ = _downsample(line, max_points)
     low = float(y.min(initial=0.0))
     high = float(y.max(initial=0.0))
