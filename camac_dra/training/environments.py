@@ -184,11 +184,8 @@ def _check_summed_rewards(config: Config, learner: type[Learner]) -> None:
 def _check_reward_fn(problem: EnvironmentConfig) -> None:
     """Test the user's reward function on two sample allocations, to detect errors before training.
 
-    The first allocation splits the capacity equally among the agents. If the function fails on it, the error
-    is raised.
-
-    The second allocation grants nothing to any agent, which can cause a division by zero, for example. A
-    failure here only logs a warning, because training may never produce such an allocation.
+    A failure on equal shares is raised. One on empty grants, such as a division by zero, only logs a warning,
+    because training may never produce that allocation.
     """
     reward_fn = load_reward_fn(problem.reward_fn)
     assert reward_fn is not None

@@ -534,10 +534,7 @@ def _check_data_unchanged(source: Path, checkpoint: Checkpoint, config: Config) 
 
 
 def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any], trust: Trust) -> None:
-    """Reject overrides that would change the evaluation episodes of a resumed run.
-
-    The error message suggests the ``evaluate`` command instead.
-    """
+    """Reject overrides that would change a resumed run's evaluation episodes, and suggest ``evaluate``."""
     overridden = {name: option for name, option in _EVALUATE_OPTIONS.items() if name in overrides}
     if overridden:
         words = ("evaluate", "--checkpoint", path, *(["--trust"] if trust is True else []))

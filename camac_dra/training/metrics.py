@@ -263,22 +263,14 @@ def team_reward(episode: Mapping[str, float]) -> float:
 
 
 def _curve_stride(iterations: int) -> int:
-    """Return the number of iterations between consecutive entries of the training curves.
-
-    The result is a power of two.
-    """
+    """Return the number of iterations between entries of the training curves, a power of two."""
     return 1 << (max(iterations - 1, 0) // MAX_ROWS).bit_length()
 
 
 def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Thin out a training run's list of evaluations, keeping a subset that is spread over the whole run.
+    """Keep at most ``MAX_ROWS / 2`` evaluations spread over the run, plus the latest and the best.
 
-    The run is divided into at most ``MAX_ROWS / 2`` intervals, and the first evaluation in each interval is
-    kept. The most recent evaluation and the best evaluation are also kept.
-
-    If several evaluations tie for the best score, the first and the last of them are kept. Early stopping
-    needs the first, because it measures the time without improvement from there. The last is the one that
-    produced the best checkpoint.
+    Of those tied for best, early stopping needs the first, and the last produced the best checkpoint.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)

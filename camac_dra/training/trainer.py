@@ -159,12 +159,7 @@ class Trainer:
         warn_of_unused_hyperparameters(self.model, self.config)
 
     def _sync_environment(self) -> None:
-        """Bring the trainer up to date with any changes that the user has made to ``env``.
-
-        The trainer's configuration is updated first. The trainer then decides again whether to train on
-        ``env`` itself or on parallel copies. If the configuration or that decision has changed, the current
-        algorithm is stopped.
-        """
+        """Adopt the user's changes to ``env``, and stop the current algorithm if they affect it."""
         self._sync_assignments()
         check_unused_changes(self.env)
         config = sync_config(self.config, self.env)
@@ -309,10 +304,7 @@ class Trainer:
         return results
 
     def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
-        """Create an algorithm that runs ``round_size`` episodes per batch.
-
-        The trainer reuses this algorithm until `_close` is called.
-        """
+        """Create the algorithm, with ``round_size`` episodes per batch. It is reused until `_close`."""
         self._check_scalers_unchanged()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
@@ -329,10 +321,7 @@ class Trainer:
         return self._algorithm
 
     def _sequential_algorithm(self, config: Config, num_episodes: int) -> ArrayAlgorithm:
-        """Return an algorithm that steps the user's ``env`` directly, instead of parallel copies of it.
-
-        Each training iteration runs ``num_episodes`` episodes, one after another.
-        """
+        """Return an algorithm that steps the user's ``env`` itself, for ``num_episodes`` per iteration."""
         steps = num_episodes * config.environment.max_episode_length
         for name, value in {"num_envs": 1, "num_workers": 0, "fragment_length": steps}.items():
             config = config.with_value(f"training.{name}", value)

@@ -188,10 +188,7 @@ class TrainingLoop:
         )
 
     def _action_mode(self) -> str:
-        """Return the action mode that scored best in the latest evaluation.
-
-        The mode says whether agents take their most likely actions or sample their actions.
-        """
+        """Return the action mode, most likely or sampled, that scored best in the latest evaluation."""
         last = self.history.evaluations[-1] if self.history.evaluations else {}
         return str(last.get("action_mode", MOST_LIKELY))
 
@@ -478,11 +475,7 @@ class TrainingLoop:
             self._events.add_scalars(scalars(), env_steps)
 
     def _record_breakdown(self, result: dict[str, Any]) -> Row:
-        """Record per-policy and per-agent metrics, and return them as TensorBoard scalars.
-
-        Per-policy metrics are skipped if there is only one policy, and per-agent metrics are skipped if there
-        is only one agent.
-        """
+        """Record metrics by policy and by agent, if there are several; return them as TensorBoard scalars."""
         team = self.algorithm.team
         curves = Row()
         if len(team.policies) > 1:
@@ -539,10 +532,7 @@ class TrainingLoop:
         return self._seconds_before + time.monotonic() - self._session_start
 
     def _seconds_left(self) -> float:
-        """Estimate the remaining training time in seconds, from the average speed so far.
-
-        The estimate never exceeds the time left under ``training.time_limit``.
-        """
+        """Estimate the seconds left from the average speed so far, within ``training.time_limit``."""
         done = self.algorithm.counters.env_steps
         left = self._seconds() * (self._total - done) / max(done, 1)
         limit = self.config.training.time_limit

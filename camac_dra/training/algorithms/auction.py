@@ -161,11 +161,7 @@ class Auction(PPO):
         return labels.reshape(fragment.rewards.shape)
 
     def _auctions(self, fragment: Fragment) -> tuple[np.ndarray, np.ndarray]:
-        """Return the auction that each agent bids in, and whether the agent wins it.
-
-        Both arrays have the shape (T, B, N). The first holds an auction index, or -1 if the agent does not
-        bid.
-        """
+        """Return the auction (T, B, N) that each agent bids in, or -1, and whether it wins (T, B, N)."""
         resource, won = (np.stack(column) for column in zip(*fragment.seen, strict=True))
         won = np.append(won[1:], np.zeros_like(won[:1]), axis=0)
         resource[-1] = -1  # the winners of the last step are unknown

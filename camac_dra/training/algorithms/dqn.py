@@ -181,11 +181,7 @@ class DQN(ReplayLearner[QNetworks]):
 
     @staticmethod
     def _action_gap(networks: QNetworks, batch: Batch) -> torch.Tensor:
-        """Return how far the chosen action's Q-value is below the highest Q-value, in reward units.
-
-        The result (rows, D) has one gap for each of the D action components. The Q-values come from the
-        target network.
-        """
+        """Return the target network's highest minus chosen Q-value (rows, D), in reward units."""
         q = networks.by_component(networks.target(networks.scaled(batch["states"])))  # (rows, D, W)
         gap = networks.credited(q.amax(-1, keepdim=True) - q.gather(-1, batch["actions"][..., None]))
         return gap if networks.return_scaler is None else gap * networks.return_scaler.std

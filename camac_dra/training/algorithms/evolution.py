@@ -69,10 +69,7 @@ class Population(Actor):
         return vmap(self._member, out_dims=1)(members, rows).flatten(1)
 
     def _member(self, weights: dict[str, torch.Tensor], rows: torch.Tensor) -> torch.Tensor:
-        """Run one perturbed copy of the policy, given its ``weights`` and the scaled observations ``rows``.
-
-        The result (O, rows) holds the O inputs to the action head for each observation.
-        """
+        """Return the action head's inputs (O, rows) for perturbed ``weights`` and scaled observations."""
         assert self.output is not None
         parts = [
             {name.removeprefix(part): value for name, value in weights.items() if name.startswith(part)}

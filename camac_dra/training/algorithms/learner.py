@@ -540,10 +540,7 @@ def _from_columns(columns: Columns) -> RobustMoments:
 
 
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
-    """Read the observation statistics of the policy ``name`` from a saved learner state.
-
-    The policy uses these statistics to normalise its observations.
-    """
+    """Read the statistics that normalise the observations of policy ``name`` from a learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
         return RobustMoments.from_running_moments(
             RunningMoments(**tensors_to_arrays(state["observation_moments"]))

@@ -169,12 +169,9 @@ class Market(Learner[Bidder]):
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
     def _calibrate_queue_unit(self, fragment: Fragment) -> None:
-        """Choose the unit in which the networks measure queue lengths, based on the queues in ``fragment``.
+        """Choose the networks' unit of queue length, so that 95 % of non-empty queues are at most 8 long.
 
-        The unit is chosen so that 95 % of the non-empty queues are at most 8 units long.
-
-        This method does nothing if queues have a maximum length, because that length determines the unit. It
-        also does nothing after the first gradient update, so the unit stays fixed during training.
+        The unit stays fixed after the first gradient update, or if a maximum queue length determines it.
         """
         if self.config.environment.backlog_limit is not None or any(
             policy.learned.has_learned for policy in self.policies.values()
@@ -250,14 +247,10 @@ class Market(Learner[Bidder]):
         return inputs, network.gain(x.flatten(0, 2), waiting).unflatten(0, x.shape[:3]).double().numpy()
 
     def _compute_targets(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
-        """Return the regression targets: the value, in hindsight, of one extra unit of work in a queue.
+        """Return the value, in hindsight, of an extra unit of work added at the end of each step.
 
-        There is one target for each step and each queue length. The extra unit is added at the end of the
-        step.
-
-        ``gain`` is the benefit to each agent of having one queued unit served. Both ``gain`` and the result
-        have the shape (T, B, N, R, L + 1). Both are expressed as multiples of ``environment.mean_weight``,
-        the agents' mean weight.
+        ``gain`` is the benefit of having one queued unit served. It and the result are (T, B, N, R, L + 1),
+        in multiples of ``environment.mean_weight``.
         """
         targets = np.empty_like(gain)
         future = np.zeros_like(gain[0])
@@ -285,15 +278,9 @@ class Market(Learner[Bidder]):
     ) -> np.ndarray:
         """Return the value (B, N, R, L + 1) of one extra unit of work in a queue, at each queue length.
 
-        ``gain`` is the benefit to each agent of having one queued unit served. It also selects the moment at
-        which the extra unit is added:
-
-        - If ``gain`` is given, the unit is added at the start of the step. Each agent is then served
-          according to the bid that it would have made with a queue of that length.
-        - If ``gain`` is None, the unit is added at the end of the step, so it cannot be served in this step.
-
-        In both cases, the queue length is measured at that same moment. ``future`` is the value of an extra
-        unit that is still in the queue in the next step.
+        With ``gain``, the benefit of having one unit served, the unit is added at the start of the step, and
+        agents bid as they would at that length. Without it, the unit is added at the end, too late to be
+        served. Lengths refer to that moment. ``future`` is the value of a unit that still waits next step.
         """
         problem = self.config.environment
         num_envs = len(state.weights)

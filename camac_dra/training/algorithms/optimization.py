@@ -171,10 +171,7 @@ def in_layout_of(parameter: torch.Tensor, values: torch.Tensor) -> torch.Tensor:
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:
-    """Return the total norm of the gradients, which must all be on one device.
-
-    This is a simplified version of torch's ``get_total_norm``.
-    """
+    """Return the total norm of gradients on one device: a simplified ``get_total_norm`` of torch."""
     if not gradients:
         return 0.0
     return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()

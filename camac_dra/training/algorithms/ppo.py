@@ -256,10 +256,7 @@ class PPO(Learner[ActorCritic]):
         return int(batch["active"].sum()) if "memory" in batch else len(batch["actions"])
 
     def _team_scaler(self) -> ObservationScaler | None:
-        """Return one scaler for the observations of all agents, or None if observations are not normalised.
-
-        Each agent's observations are normalised with the statistics of the policy that controls that agent.
-        """
+        """Return one scaler that normalises each agent's observations as its policy does, if any does."""
         policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
         scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
         return stack_scalers(scalers) if scalers else None
@@ -498,10 +495,7 @@ def _scaled_inputs(
 
 @torch.no_grad()
 def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -> np.ndarray:
-    """Run the critic, and return its value estimates converted to the scale of the raw rewards.
-
-    The inputs and the result all start with the axes (T, B, n): steps, environments and agents.
-    """
+    """Return the critic's values on the scale of the raw rewards. All arrays start with (T, B, n)."""
     steps = max(1, _MAX_CRITIC_ROWS // max(1, x.shape[1] * x.shape[2]))
     if len(x) > steps:
         parts = (slice(start, start + steps) for start in range(0, len(x), steps))

@@ -165,10 +165,7 @@ class ReplayLearner[NetworksT: ReplayNetworks[Any]](Learner[NetworksT]):
             yield {name: self._draw(name) for name in filled}
 
     def _update_return_scale(self) -> None:
-        """Update the return scalers from a batch of targets, preserving both networks' predictions.
-
-        This is PopArt (van Hasselt et al. 2016).
-        """
+        """Update the return scalers, preserving both networks' outputs (PopArt, van Hasselt et al. 2016)."""
         for name, buffer in self.buffers.items():
             policy = self.policies[name]
             if policy.return_scaler is None or not len(buffer):

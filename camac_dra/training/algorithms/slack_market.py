@@ -80,10 +80,7 @@ class SlackMarket(Learner[Actor]):
         return error.mean(), {"waiting_cost": batch["targets"].mean()}
 
     def _sequences(self, name: str, fragments: list[Fragment]) -> torch.Tensor:
-        """Return the features that a policy's agents observed, as sequences (Q, T + 1, C).
-
-        There is one sequence for each combination of episode, agent and resource.
-        """
+        """Return a policy's observed features (Q, T + 1, C), a sequence per episode, agent and resource."""
         network: SlackNetwork = self.policies[name].torso
         parts = []
         for fragment in fragments:
@@ -108,11 +105,7 @@ class SlackMarket(Learner[Actor]):
                 yield minibatch
 
     def _compute_targets(self, name: str, observed: torch.Tensor) -> Batch:
-        """Return a training batch of network inputs and regression targets.
-
-        ``observed`` (Q, T + 1, C) holds Q sequences of observations. The batch is built from a random subset
-        of these sequences.
-        """
+        """Return inputs and regression targets from a random subset of the ``observed`` (Q, T + 1, C)."""
         count = max(1, _MAX_ROWS // self.peers.replicas // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = ObservationHistory.of(observed[None, chosen])

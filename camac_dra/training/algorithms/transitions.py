@@ -131,16 +131,10 @@ def _link(
 def _successors(
     terminated: np.ndarray, truncated: np.ndarray | None, active: np.ndarray, done: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return two index arrays that link each step of an agent to its next observation and its next action.
+    """Link each of the (T * B * m,) agent steps, or rows, to its next observation and its next row.
 
-    Both arrays have the shape (T * B * m,), for T steps, B environments and m agents. Each entry, or row,
-    stands for one step of one agent in one environment.
-
-    The first array locates the agent's next observation. It indexes a list that consists of the fragment's
-    flattened observations, followed by the final observations of the finished episodes.
-
-    The second array holds the index of the next row in which the same agent acts. The index is -1 if the
-    agent leaves, or the episode or the fragment ends, before the agent acts again.
+    The first array indexes the fragment's flattened observations, followed by the final ones of finished
+    episodes. The second is -1 if the agent leaves, or the episode or fragment ends, before it acts again.
     """
     steps, num_envs, num_agents = active.shape
     indices = np.arange((steps + 1) * num_envs * num_agents).reshape(steps + 1, num_envs, num_agents)

@@ -81,11 +81,7 @@ class _TrainingCredit:
             self._core.rewarder = self._rewarder
 
     def assign(self, returned: np.ndarray) -> np.ndarray:
-        """Return the N agents' training rewards, given the rewards that the user's ``step`` returned.
-
-        The result is normally the rewards after credit assignment. If ``step`` has ever changed a reward,
-        ``returned`` is passed through instead.
-        """
+        """Return the credited rewards (N,), or ``returned`` once the user's ``step`` has changed any."""
         self._changed |= self._core_rewards is None or not np.array_equal(returned, self._core_rewards)
         return returned if self._changed else self._credited
 

@@ -130,11 +130,7 @@ def sync_config(config: Config, env: Environment) -> Config:
 
 
 def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
-    """Return the learning rate that a `DQNAgent` was created with, as ``{"learning_rate": rate}``.
-
-    Return an empty dict if ``model`` is not a `DQNAgent`, or if it has the default rate. Also return an empty
-    dict, with a warning, if the user's settings in ``requested`` override the model's rate.
-    """
+    """Return a `DQNAgent`'s non-default learning rate as a setting, or warn if ``requested`` overrides it."""
     default: float = ModelConfig().learning_rate
     rate = getattr(model, "learning_rate", default)
     if rate == default or not isinstance(model, DQNAgent):
@@ -248,10 +244,7 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
 
 
 class _ThroughForward(ActorCritic):
-    """Wraps a `PolicyNetwork` whose user-defined ``forward`` must be called during training.
-
-    That ``forward`` expects unscaled observations, so the wrapper passes them on without scaling.
-    """
+    """Wraps a `PolicyNetwork` for training through the user's ``forward``, which takes raw observations."""
 
     def __init__(self, model: PolicyNetwork) -> None:
         super().__init__(model.actor, model.value, model.return_scaler)
@@ -259,10 +252,7 @@ class _ThroughForward(ActorCritic):
         self.output = None
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
-        """Reshape the observations into a batch, without scaling them.
-
-        Despite this method's name, no scaling is needed here: the wrapped model scales its own inputs.
-        """
+        """Reshape the observations into a batch. The wrapped model scales them itself."""
         return observations.reshape(-1, *self.input_shape)
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:

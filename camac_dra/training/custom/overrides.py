@@ -100,10 +100,7 @@ def find_core_change(core: VectorEnvironment) -> str | None:
 
 
 def _is_plain(instance: Any, kind: Any) -> bool:
-    """Return whether ``instance`` is an unmodified instance of the class ``kind``.
-
-    The result is False if it belongs to a subclass, or if one of its methods has been monkey-patched.
-    """
+    """Return whether ``instance`` is exactly of the class ``kind``, with no monkey-patched method."""
     return type(instance) is kind and not any(callable(getattr(kind, name, None)) for name in vars(instance))
 
 

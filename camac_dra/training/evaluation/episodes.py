@@ -448,10 +448,7 @@ def _select_agreement(
 
 
 def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
-    """Return how a policy makes decisions, and how much communication each decision needs.
-
-    Communication is measured in rounds, messages and bytes.
-    """
+    """Return how a policy decides, and the rounds, messages and bytes that each decision needs."""
     agreement = env.agreement
     # Learned communication takes one extra round before the agreement.
     learned, learned_size = _learned_traffic(policy, env)

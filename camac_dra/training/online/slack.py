@@ -191,11 +191,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
     def _fit(
         self, history: ObservationHistory, pause: Callable[[], object]
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Train each agent's candidate network on ``history``, and return two losses (n,) for comparison.
-
-        The first is the loss of the candidate after training. The second is the loss, on the same data, of
-        the network that currently makes the agent's bids.
-        """
+        """Train the candidates on ``history``; return their losses (n,) and the acting networks' on it."""
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
@@ -287,10 +283,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         self._history.extend(rows[started])
 
     def _tensors(self) -> dict[str, torch.Tensor]:
-        """Return the networks' weights and the optimiser's moment estimates, keyed by name.
-
-        The tensors are not copied.
-        """
+        """Return the networks' weights and the optimiser's moments by name, without copying them."""
         networks = {"acting": self.acting, "candidate": self._candidate, "trained": self._trained}
         tensors = {
             f"{role}.{name}": tensor

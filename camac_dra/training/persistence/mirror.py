@@ -110,10 +110,7 @@ def _final_upload(mirror: _Mirror, folder: Path, label: str) -> None:
 
 @contextmanager
 def _leased(store: Store, label: str) -> Iterator[_Lease]:
-    """Hold the exclusive right to write to a stored run (its lease) for the duration of a ``with`` block.
-
-    The lease is renewed periodically, and released on exit.
-    """
+    """Hold and keep renewing the exclusive right to write to a stored run (its lease) within a block."""
     with _as_output_error(f"{label}: cannot be opened"):
         lease = _Lease(store, label)
     try:
@@ -218,10 +215,7 @@ class _Mirror:
         return info.st_size, info.st_mtime_ns
 
     def push(self, *, last: bool = False) -> None:
-        """Upload the changed files, starting with the newest checkpoint.
-
-        Afterwards, checkpoints that were pruned locally are deleted from the store.
-        """
+        """Upload the changed files, newest checkpoint first, then delete the pruned checkpoints."""
         # A file that vanishes while the folder is listed ends this round, and the next one starts afresh.
         with self._push_lock, suppress(FileNotFoundError):
             if self._finished:
@@ -251,12 +245,9 @@ class _Mirror:
                 self._upload({RESULT: now[RESULT]})
 
     def _upload(self, stamps: dict[str, tuple[int, int]]) -> bool:
-        """Upload either a single file or all the files of one checkpoint.
+        """Upload one file or one checkpoint. If a local file has vanished, upload nothing and return False.
 
-        The keys of ``stamps`` are the file names. A checkpoint's manifest is uploaded last, because it marks
-        the checkpoint as complete.
-
-        Return True on success. If one of the local files no longer exists, upload nothing and return False.
+        A checkpoint's manifest is uploaded last, because it marks the checkpoint as complete.
         """
         try:  # read everything first: on a slow link, training may prune a checkpoint during its upload
             contents = {name: (self._folder / name).read_bytes() for name in stamps}
@@ -282,10 +273,7 @@ def _complete_files(names: list[str]) -> list[str]:
 
 
 def _download(store: Store, folder: Path, names: list[str]) -> list[str]:
-    """Download the named files, and return the names of the files that were downloaded.
-
-    Each checkpoint is downloaded completely or not at all.
-    """
+    """Download the named files, each checkpoint completely or not at all; return the names fetched."""
     fetched: list[str] = []
     for checkpoint in sorted(set(map(_checkpoint_of, names))):
         expected = [name for name in names if _checkpoint_of(name) == checkpoint]
@@ -322,18 +310,12 @@ def _checkpoints(folder: Path) -> set[str]:
 
 
 def _is_run_file(name: str) -> bool:
-    """Return whether a file is part of the run.
-
-    Lock files and partially written files, whose names start with a dot, are not part of the run.
-    """
+    """Return whether a file is part of the run, unlike locks and partial files, which start with a dot."""
     return not any(part.startswith(".") for part in PurePosixPath(name).parts)
 
 
 def _checkpoint_of(name: str) -> str:
-    """Return the checkpoint folder that contains the file ``name``.
-
-    Return an empty string if the file is not part of a checkpoint.
-    """
+    """Return the checkpoint folder that contains the file ``name``, or an empty string."""
     parts = PurePosixPath(name).parts
     return "/".join(parts[:2]) if len(parts) > 2 and parts[0] == FOLDER else ""
 

@@ -115,10 +115,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
-    """Find the input data files that have moved since a run started, and map their old paths to the new ones.
-
-    ``data`` maps each file's current path to a hash of its content. A moved file is recognised by its hash.
-    """
+    """Map the old paths of a run's moved input files to the new ones, by the digests in ``data``."""
     before = recorded_data(run_dir)
     paths = {digest: path for path, digest in data.items()}
     return {path: paths[digest] for path, digest in before.items() if digest in paths and path not in data}
@@ -147,10 +144,7 @@ def _saved_settings(run_dir: Path) -> dict[str, Any]:
 
 
 def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -> dict[str, Any]:
-    """Return the settings that differ from those of the existing run.
-
-    Raise `ConfigurationError` if one of these settings cannot be changed when a run is resumed.
-    """
+    """Return the settings that differ from the run's; raise `ConfigurationError` if one may not change."""
     source = replaced(_saved_settings(run_dir), moved)
     saved = stored_config(source, {"training.check_memory": False})
     before = comparable_settings(saved, LOCATION_SETTINGS)

@@ -306,10 +306,7 @@ class EnvRunner:
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:
-        """Derive new random seeds for the environment and for action sampling.
-
-        Both depend on the run's seed, this runner's worker index and ``env_steps``.
-        """
+        """Reseed the environment and action sampling from the run's seed, worker index and ``env_steps``."""
         self.env_seed, action_seed = runner_seeds(self._seed, self.worker_index, env_steps)
         self._generator.manual_seed(action_seed)
 

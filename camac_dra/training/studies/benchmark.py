@@ -180,10 +180,7 @@ def grid(
 
 
 def _check_scenario_names(names: Sequence[str]) -> None:
-    """Raise `ConfigurationError` if the list of scenario names is invalid.
-
-    The list must not be empty. Each name must be unique, and must be usable as a folder name.
-    """
+    """Raise `ConfigurationError` unless there are names, all unique and usable as folder names."""
     if not names:
         raise ConfigurationError("--scenarios: is empty. Name at least one scenario")
     if wrong := [name for name in names if names.count(name) > 1 or not re.fullmatch(r"\w[\w.+=@-]*", name)]:
@@ -198,9 +195,8 @@ def _with_algorithm(
 ) -> Config:
     """Return a scenario's configuration ``base``, changed to train with ``algorithm``.
 
-    The model and training settings are replaced. If there is a built-in configuration with the same name as
-    ``algorithm``, they are taken from that configuration. Otherwise, the defaults are used. The settings that
-    determine the evaluation episodes are kept from ``base``.
+    The model and training settings become those of the built-in configuration of that name, or else the
+    defaults. Those that determine the evaluation episodes are kept.
     """
     if algorithm in (OWN, base.model.type):
         return base

@@ -224,10 +224,7 @@ class BenchmarkResults:
 
 
 def _chart_lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
-    """Return one chart line, with its confidence band, for each algorithm in ``names`` that has data.
-
-    ``x`` and ``y`` name the columns of ``rows`` to plot. Only the first ``len(KINDS)`` lines are returned.
-    """
+    """Return a line of the columns ``x`` and ``y``, with its band, for at most ``len(KINDS)`` algorithms."""
     by_name = _group_by("algorithm", rows)
     columns = {
         name: [[row[column] for row in by_name[name]] for column in (x, y, "low", "high")]
@@ -360,10 +357,7 @@ def _verdict(failed: Sequence[str], scores: Mapping[str, np.ndarray], improvemen
 def _aggregate_scores(
     trained: Rows, shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator
 ) -> Rows:
-    """Return each algorithm's interquartile mean score, per scenario and overall.
-
-    The overall score covers only the scenarios that all algorithms ran on.
-    """
+    """Return each algorithm's interquartile mean score, per scenario and over those that all ran on."""
     groups = [
         (scenario, algorithm, np.array([row["score"] for row in runs]))
         for scenario, group in _group_by("scenario", trained).items()
@@ -394,10 +388,7 @@ def _performance_profiles(shared_scores: Mapping[str, np.ndarray], rng: np.rando
 
 
 def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """For each pair of algorithms, return the probability that a run of one beats a run of the other.
-
-    The better algorithm comes first in each pair.
-    """
+    """For each pair of algorithms, better first, return the probability that its run beats the other's."""
     ranked = sorted(
         shared_scores, key=lambda name: -float(interquartile_mean(shared_scores[name].ravel(), axis=0))
     )
@@ -416,11 +407,7 @@ def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.
 
 
 def _curve_bands(curves: Rows) -> Rows:
-    """Return each algorithm's learning curve with its confidence band, as table rows.
-
-    Each point is the interquartile mean over the seeds after a given number of training episodes. A curve
-    covers only the range in which every seed has data. For example, it ends where the shortest run ends.
-    """
+    """Return each algorithm's interquartile mean curve and band, over the episodes that all seeds have."""
     rows = []
     rng = np.random.default_rng(0)
     for algorithm, group in _group_by("algorithm", curves).items():

@@ -335,11 +335,7 @@ def num_grid_points(space: Space) -> int:
 
 
 def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
-    """Validate one setting's entry in a search space, such as ``{uniform: [0.0, 1.0]}``.
-
-    `ConfigurationError` is raised if the entry is malformed or allows an invalid value, or if the search
-    itself controls that setting.
-    """
+    """Raise `ConfigurationError` unless a search's entry, such as ``{uniform: [0.0, 1.0]}``, is valid."""
     head = f"{file}: {name}"
     if name in _RESERVED_SETTINGS:
         raise ConfigurationError(f"{head}: is set by the search itself. Remove it from the search space")
@@ -362,10 +358,7 @@ def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
 
 
 def _check_range(head: str, kind: str, values: list[Any]) -> None:
-    """Raise `ConfigurationError` unless ``values`` is a pair of increasing numbers.
-
-    The numbers must be integers for ``randint``, and positive for ``loguniform``.
-    """
+    """Require two increasing numbers: integers for ``randint``, and positive ones for ``loguniform``."""
     kinds = (int,) if kind == "randint" else (int, float)
     numbers = all(isinstance(v, kinds) and not isinstance(v, bool) for v in values)
     if len(values) != 2 or not numbers or not values[0] < values[1]:

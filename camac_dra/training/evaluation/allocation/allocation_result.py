@@ -294,10 +294,7 @@ def _format_row(row: Row) -> list[str]:
 
 
 def _format_shares(measures: Mapping[str, float]) -> list[str]:
-    """Format the percentages of the demand that were served, lost and left waiting.
-
-    The three percentages are rounded so that they add up to 100.
-    """
+    """Format the served, lost and waiting percentages of the demand, rounded to add up to 100."""
     _, lost, waiting = (round(100 * share) for share in _demand_shares(measures))
     return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
 

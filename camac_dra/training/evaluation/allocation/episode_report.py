@@ -96,10 +96,7 @@ def _scarcest_resources(trace: EpisodeTrace) -> list[int]:
 def _resource_section(
     before: EpisodeTrace, after: EpisodeTrace, problem: EnvironmentConfig, resource: int
 ) -> PageSection:
-    """Return a report section that compares two policies on one resource, in one episode.
-
-    The section shows how much of the resource was granted, and how much work was waiting for it.
-    """
+    """Return a section that compares two policies' grants and backlogs of one resource in one episode."""
     name = problem.resource_ids[resource]
     traces = {"○": before, "●": after}
     grants = {f"gets {sign}": trace.granted[..., resource] for sign, trace in traces.items()}  # (T, N) each

@@ -164,11 +164,7 @@ def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> Page
 
 
 def _period_sections(savings: Savings) -> Iterator[PageSection]:
-    """Yield a report section that plots the savings period by period, for example week by week.
-
-    The chart has one line for the evaluated policy and one for the best heuristic. If the evaluated agents
-    keep learning during the evaluation, a third line shows the same agents with learning turned off.
-    """
+    """Yield a section that plots the savings by period, beside the best heuristic and any frozen agents."""
     row = savings.subject
     best_rule = savings.best_baseline
     period = savings.period
