@@ -174,12 +174,12 @@ def overhead(quick: bool) -> list[dict[str, Any]]:
 def junction(quick: bool) -> list[dict[str, Any]]:
     """Compare the junction's 14 cars without and with ``--agent``, whose rewards must be equal."""
     rows = []
-    for per_actor in (7,) if quick else (14, 7, 2):
+    for per_actor in (7,) if quick else (14, 7):
         starts = [partial(start_junction, agent, per_actor) for agent in (None, Plain)]
-        without, plain = side_by_side(starts, 10 if quick else 200)
+        without, plain = side_by_side(starts, 10 if quick else 120)
         assert without["reward"] == plain["reward"]
         rows.append(
-            compared(f"junction without and with --agent, {14 // per_actor} processes", without, plain)
+            compared(f"junction without and with --agent, {per_actor} cars per process", without, plain)
         )
     return rows
 

@@ -130,7 +130,7 @@ class UserAgentHost:
     def _take_turns(self, turn: Turn, started: float) -> None:
         """Deliver the agents' messages, let the present ones act, and send their new messages."""
         if self._trained:
-            self._trained.set(turn.proposal)
+            self._trained.set(turn.proposal, turn.views)
         for position, agent in enumerate(self._agents):
             agent.env.episodes_begun = self._inputs.episodes_begun
             if position in turn.views and (infos := turn.views[position][1]) is not None:
@@ -149,7 +149,8 @@ class UserAgentHost:
             self._buses[message.recipient].inbox.append(message)
         for position, (name, bus) in enumerate(self._buses.items()):
             agent = self._agents[position]
-            self._guarded(position, _poll_all, agent, bus)
+            if bus.inbox:
+                self._guarded(position, _poll_all, agent, bus)
             for error in bus.errors:
                 add_failure(self._failures, name, error)
                 self._has_failed[position] = True

@@ -3,6 +3,7 @@
 Axes: n agents of one process.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cache
 from typing import Any
@@ -27,11 +28,12 @@ class TrainedActions:
         self._host = host
         self._agents = agents  # (n,) indices
         self._decider_of = cache(lambda agent: host.make_decider(np.array([agent])))
-        self.set(None)
+        self.set(None, {})
 
-    def set(self, proposal: Proposal | None) -> None:
-        """Begin a decision."""
+    def set(self, proposal: Proposal | None, views: Mapping[int, tuple[Any, Any]]) -> None:
+        """Begin a decision, given the parts of its `Turn`."""
         self._proposal = proposal
+        self._contents = {position: _content(view[0]) for position, view in views.items()}
         self._recomputed: dict[int, tuple[np.ndarray, Any, np.ndarray]] = {}  # row, mask and action
 
     def act(self, position: int, observation: Any) -> Any:
@@ -39,6 +41,9 @@ class TrainedActions:
         if (proposal := self._proposal) is None:
             raise AgentError("the trained model can act only in a decision, so call it from the agent's act")
         agent = self._agents[position]
+        content = _content(observation)
+        if content and content == self._contents.get(position) and position not in self._recomputed:
+            return self._host.own_action(agent, proposal.actions[position])
         given: Any = (
             proposal.observations[position],
             None if proposal.masks is None else proposal.masks[position],
@@ -62,6 +67,12 @@ class TrainedActions:
         decider = self._decider_of(agent)
         prepared = replace(decider.prepare(row[None, None]), masks=None if mask is None else mask[None, None])
         return decider.act(prepared, heard)[0, 0]
+
+
+def _content(observation: Any) -> tuple[Any, ...]:
+    """Return a quickly compared copy of an array, and nothing for other observations."""
+    is_array = type(observation) is np.ndarray
+    return (observation.dtype, observation.shape, observation.tobytes()) if is_array else ()
 
 
 @dataclass(frozen=True)
