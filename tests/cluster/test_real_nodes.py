@@ -45,6 +45,14 @@ from camac_dra.utils.cluster.ray_session import ray_session
 with ray_session(0, "{HEAD}"):
     print("GPUs:", ray.cluster_resources()["GPU"])
 """
+GREETING_CAR = """
+from camac_dra.coordination import Agent
+class Car(Agent):
+    def act(self, observation):
+        for neighbour in self.neighbors:
+            self.send_message(neighbour, {})
+        return super().act(observation)
+"""
 # Creates a marker file on every node that imports it. The pause frees the cores during timeouts.
 REWARD_MODULE = """
 import pathlib, time
@@ -333,8 +341,8 @@ def test_cars_on_three_nodes_hear_their_moving_neighbours(cluster):
     short_run = {"training.num_episodes": 8, "training.total_envs": 4, "training.evaluation_episodes": 1}
     config = build_config(ROOT / "examples" / "junction.yaml", short_run | {"environment.message_loss": 0.1})
     copy_trained_run(cluster, 1, "junction", config)
-    options = "--trust --agents_per_actor 4 --steps 100000 --action_mode most_likely"
-    with Deploy(cluster, options, run="junction") as deploy:
+    options = "--trust --agents_per_actor 4 --action_mode most_likely"
+    with Deploy(cluster, f"{options} --steps 100000", run="junction") as deploy:
         deploy.undisturbed()
         assert all(cluster.run(node, "pgrep -f '^ray::AgentActor'")[0] == 0 for node in (1, 2, 3))
         eventually(lambda: (deploy.folder / "decisions.csv").read_text().count("\n") > 1000)
@@ -346,6 +354,12 @@ def test_cars_on_three_nodes_hear_their_moving_neighbours(cluster):
     cars.action_mode = "most_likely"
     expected = run_policy(cars, ForeignFactory.of(config.environment), 1, config.training.evaluation_seed)
     assert summary["episodes"][0]["reward"] == pytest.approx(expected.reward[0])
+    (cluster.home() / PROJECT / "my_cars.py").write_text(GREETING_CAR)
+    with Deploy(cluster, f"{options} --steps 45 --agent my_cars.Car", run="junction") as deploy:
+        with_agent = deploy.summary()
+    assert with_agent["fallbacks"] == {}
+    assert with_agent["episodes"][0]["reward"] == pytest.approx(expected.reward[0])
+    assert with_agent["agent_messages"]["delivered"] > with_agent["agent_messages"]["dead"] == 0
 
 
 def test_users_agents_travel_to_three_nodes_and_message_each_other(cluster):
