@@ -28,7 +28,7 @@ from tests.cluster.jobs import (
     copy_trained_run,
     train_to_deploy,
 )
-from tests.cluster.nodes import HEAD, PROJECT, eventually
+from tests.cluster.nodes import FORKED_PYTHON, HEAD, PROJECT, eventually
 from tests.test_readme import ROOT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.heavy, pytest.mark.timeout(600)]
@@ -360,6 +360,19 @@ def test_cars_on_three_nodes_hear_their_moving_neighbours(cluster):
     assert with_agent["fallbacks"] == {}
     assert with_agent["episodes"][0]["reward"] == pytest.approx(expected.reward[0])
     assert with_agent["agent_messages"]["delivered"] > with_agent["agent_messages"]["dead"] == 0
+
+
+def test_the_team_example_trains_with_a_resolver_and_deploys_its_agent(cluster):
+    examples = cluster.home() / PROJECT / "examples"
+    shutil.copytree(ROOT / "examples", examples, dirs_exist_ok=True)
+    script = examples / "junction_team.py"
+    short = '8, "training.total_envs": 4, "training.evaluation_episodes": 1, "training.num_workers": 1'
+    script.write_text(script.read_text().replace("1280", short).replace("steps=200", "steps=40"))
+    with Job(cluster, f"{FORKED_PYTHON} -m examples.junction_team {HEAD}") as job:
+        assert job.wait() == 0, job.output()
+    assert "4 environments in one worker" in job.output()
+    assert re.search(r"Conflicts: +[\d.]+ % of the claims gave way\b.*\nFallbacks: +none", job.output())
+    assert re.search(r"Exchanged: +[1-9]", job.output())
 
 
 def test_users_agents_travel_to_three_nodes_and_message_each_other(cluster):
