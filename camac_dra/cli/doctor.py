@@ -144,7 +144,7 @@ def check_gpu(needed: float) -> Check:
 
 
 def check_shared_memory() -> Check:
-    """Check that Ray's object store has enough shared memory, without which it uses the slow disk."""
+    """Check that Ray's object store has enough shared memory. With too little it uses the disk, slowly."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = (

@@ -279,8 +279,8 @@ class Protocol:
     def _decide(self, env: Environment, deadline: float) -> tuple[np.ndarray, dict[str, str], int]:
         """Return the unreduced requests (N, R), error messages by agent, and the number of late agents.
 
-        An agent requests its fair share if its model raises an error, if its action is invalid, or if
-        ``deadline`` passes before its turn.
+        Agents act one at a time. One requests its fair share if its model raises an error, if its action is
+        invalid, or if ``deadline`` passes before its turn.
         """
         observations = env.step(None) if env.running else env.reset()
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}

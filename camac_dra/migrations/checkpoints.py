@@ -247,7 +247,10 @@ class LegacyPolicy:
         return result
 
     def _convert_input_weight(self, weight: torch.Tensor, power: float) -> torch.Tensor:
-        """Reorder an input layer's feature columns, and scale them by their unit factors to the ``power``."""
+        """Reorder the feature columns of an input layer's weight (H, ...). Other columns are unchanged.
+
+        Each feature column is also multiplied by its unit conversion factor raised to ``power``.
+        """
         assert self.layout is not None
         width = weight.shape[1] // self.layout.size * self.layout.size
         observed = weight[:, :width].unflatten(1, (-1, self.layout.size))
@@ -255,7 +258,7 @@ class LegacyPolicy:
 
 
 def _split_vector(vector: torch.Tensor, weights: Tensors) -> Tensors:
-    """Split flat optimiser state into tensors like ``weights``. Each starts at a multiple of 16."""
+    """Split flat optimiser state into tensors like ``weights``. Padding aligns each to a multiple of 16."""
     result = {}
     start = 0
     for name, weight in weights.items():

@@ -155,7 +155,7 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
 
 
 def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
-    """Return a stream's `session_name`, which sorts from the oldest sending process to the newest."""
+    """Return a stream's `session_name`, which sorts by age: it starts with its client's creation time."""
     return stream[0][1]
 
 
@@ -197,7 +197,7 @@ def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
 def _pending_envelopes(
     sender: str, block: Any, first: int, settled: int, now: float = 0.0
 ) -> Iterator[tuple[int, Envelope]]:
-    """Yield the messages of ``block``, numbered from ``first``, after the acknowledged number ``settled``."""
+    """Yield (number, envelope) for ``block``, numbered from ``first``, past the acknowledged ``settled``."""
     for number, payload in enumerate(_read(block) if isinstance(block, bytes) else block, first):
         if number > settled:
             yield number, (sender, _convert_message(payload, now))

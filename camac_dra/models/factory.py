@@ -418,7 +418,7 @@ class ModelTorso(nn.Module):
         return self.model.make_decider(actor) if isinstance(self.model, BaseModel) else None
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
-        """Load the state dict, and assign ``places`` explicitly: torch skips a buffer whose value is None."""
+        """Load the state dict and ``places``, the feature order, which torch skips while it is None."""
         self.places = state_dict.get(f"{prefix}places")
         super()._load_from_state_dict(state_dict, prefix, *rest)
 

@@ -125,7 +125,7 @@ class RobustMoments:
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
-        """Return how far (F,) a value can be from its feature's ``pivot`` and never be an outlier."""
+        """Return how far (F,) a value can be from ``pivot``, the typical value, and never be an outlier."""
         _, beyond = self._counts
         common = beyond > max(RARE_COUNT, RARE_SHARE * self.count)
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)

@@ -54,7 +54,7 @@ class _StrictLearner(Resumable, MaskedLoss):
         return super().postprocess_gradients(gradients_dict)
 
     def first_failure(self) -> Exception | None:
-        """Return the first failed update's error, or a `TrainingDivergedError` for a non-finite weight."""
+        """Return the first update error, else `TrainingDivergedError` for a non-finite weight, or None."""
         try:
             for policy, module in self.module.items():
                 _check_finite(f"policy {policy!r}: weights", list(module.state_dict().values()))

@@ -190,7 +190,10 @@ def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
 def _remap_indices(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Renumber ``cells`` from the agent and resource ``names`` to those of ``demand``; -1 if dropped."""
+    """Renumber each amount column's (agent, resource) indices from ``names`` to those of ``demand``.
+
+    ``names`` still includes the totals. An agent or resource that was dropped gets the index -1.
+    """
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
     return [(agents[agent], resources[resource]) for agent, resource in cells]
@@ -418,7 +421,7 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:
-    """Return notes on missing and duplicate rows, given the ``number`` (T, N, R) of rows in each cell."""
+    """Return notes on missing and duplicate rows, from the row counts (T, N, R) by step, agent, resource."""
     notes = []
     missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):

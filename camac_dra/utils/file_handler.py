@@ -401,7 +401,7 @@ def _temporary_path(target: Path) -> Path:
 
 
 def _sync(path: Path) -> None:
-    """Flush a file's contents or a folder's entries to disk. Windows cannot flush a folder."""
+    """Flush a file or a folder's entries to disk. On Windows, which cannot flush folders, skip them."""
     windows = sys.platform == "win32"
     if windows and path.is_dir():
         return

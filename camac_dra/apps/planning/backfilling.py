@@ -343,7 +343,10 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Move all entries with the smallest key to ``target`` as one, key negated; return their total value."""
+    """Move the entries with the smallest key to ``target`` as one, and return their total value.
+
+    The key is negated, because the two heaps sort in opposite directions. A zero total pushes nothing.
+    """
     key = source[1]["key"]
     grains = 0
     while source[0]["value"] and source[1]["key"] == key:

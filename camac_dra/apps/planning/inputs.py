@@ -361,7 +361,7 @@ def _steps_per_week(demand: Demand) -> int:
 def _parse_per_agent(
     option: str, text: str | None, names: Sequence[set[str]], parse: Callable[[str], float]
 ) -> np.ndarray:
-    """Parse ``4h``, ``large=12h,small=1h`` or ``large=12h,1h`` into a value per agent (N,), by default 1."""
+    """Parse ``4h``, ``large=12h,small=1h`` or ``large=12h,1h`` into values (N,); all 1 without ``text``."""
     parsed = np.ones(len(names))
     valid_names = sorted(set.union(*names))
     missing = np.full(len(names), text is not None)

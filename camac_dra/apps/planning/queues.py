@@ -270,7 +270,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
 def _map_capacities[Result](
     function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray
 ) -> list[Result]:
-    """Call ``function`` per capacity, in threads if the work is large. An error or Ctrl-C sets its event."""
+    """Call ``function`` per capacity, in threads if large. Its event means stop, after an error or Ctrl-C."""
     stop = Event()
     if len(capacities) <= 2 or work.amounts.size < _MIN_THREADED_SIZE:
         return [function(units, stop) for units in capacities]

@@ -114,7 +114,7 @@ def _describe_numeric(sheet: QuotaSheet, numeric: Fields) -> str:
 
 
 def _check_unambiguous(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
-    """Reject a file in which two columns, such as "quota" and "gpus", could hold one resource's quota."""
+    """With one resource, reject a file with both "quota" and, say, "gpus", which may be quota or usage."""
     alternatives = [
         name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading
     ]

@@ -97,7 +97,7 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Reject a quotas file with a column of periods that differ from those of a consumable resource."""
+    """Reject a column of periods that differ from the demand's. Only consumable resources have a period."""
     if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
@@ -156,7 +156,7 @@ def _convert_demand(demand: Demand, names: list[str], scales: np.ndarray) -> Dem
 
 
 def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
-    """Whether the headings of a single resource name a rate, such as kW, and not an amount, such as kWh."""
+    """Whether the headings name a rate (kW), not an amount (kWh). Always false with several resources."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])

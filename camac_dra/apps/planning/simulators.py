@@ -125,7 +125,7 @@ class WholeJobs:
 
     @property
     def extra_wait(self) -> float:
-        """The acceptable increase in a team's mean wait over today's, in steps; infinite without quotas."""
+        """The acceptable rise in a team's mean wait over today's, in steps; infinite for guessed quotas."""
         if self.quotas_guessed:
             return math.inf
         return WAIT_TOLERANCE * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else WAIT_TOLERANCE

@@ -183,7 +183,7 @@ def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
 
 
 def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
-    """Return a sentence on the value that each service order saves in a shortage, if they differ enough."""
+    """Return a sentence on each service order's share of value on time in a shortage, if they differ."""
     value_shares = {
         SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name]
         for name in _POOLED_RULES
@@ -222,7 +222,7 @@ def _capped_demand_warning(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _define_enough(case: Case, result: ResourcePlan, question: Question) -> str:
-    """Return the report's definition of "enough", and the delays if that is below peak demand."""
+    """Return the report's definition of "enough", and the delays if that capacity is below peak demand."""
     work = "the work" if case.step_seconds is None else "each week's work"
     verb = "starts" if case.jobs else "is"
     means = f"Enough means that {question.in_time:g} % of {work} {verb} on time"

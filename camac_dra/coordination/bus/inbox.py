@@ -93,7 +93,7 @@ class Inbox:
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
-        """Restore the read and rejected messages from the `offsets` of an earlier inbox of this agent."""
+        """Restore which messages were read or rejected, from the `offsets` of this agent's earlier inbox."""
         for sender_session, offset in offsets[DELIVERED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)

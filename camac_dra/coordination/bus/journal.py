@@ -181,7 +181,7 @@ class Journal:
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
-        """Queue messages, numbered from ``first``, for writing. Each recipient's must come in order."""
+        """Queue messages, numbered from ``first``, for writing. Add each recipient's messages in order."""
         self._added.append((recipient, sender_session, first, envelopes))
 
     def settle(self, recipient: str, sender_session: str, offset: int) -> None:

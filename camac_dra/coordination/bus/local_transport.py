@@ -76,7 +76,10 @@ class LocalTransport:
         return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Register an agent; return the status from `Shard.register` and the client's session number."""
+        """Register an agent; return the status from `Shard.register` and the client's session number.
+
+        That number identifies the client's connection to the shard, and rises on each reconnect.
+        """
         name = self.client.name
         link = self.client.links[0]
         status = self._pump_and_call(lambda s: s.register(time.monotonic(), name, link.session, agent_id))

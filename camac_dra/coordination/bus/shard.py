@@ -325,7 +325,7 @@ class Shard:
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
     def _pending_download(self, client: str) -> Download:
-        """Return the `Download` that a client will fetch next, and mark the client as having new data."""
+        """Return a client's next `Download` for the caller to add to, and mark the client as having data."""
         session = self._sessions.get(client)
         if session is None:
             return Download(-1)

@@ -125,7 +125,8 @@ def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArra
     """Return the water level (the cap on grant / weight) at which the grants just use up the capacity.
 
     `ordered` (B, R, N) holds the requests, sorted by request / weight. For each agent in that order,
-    `remaining` is the total weight of that agent and all later ones.
+    `remaining` is the total weight of that agent and all later ones. Each agent gives a candidate level,
+    (capacity - earlier requests) / `remaining`, and the largest wins.
     """
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])

@@ -226,7 +226,7 @@ class Queues(Dynamics):
 
 
 def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:
-    """Return the largest backlog (T, B, N, R) after each step that misses no deadline, if there are any."""
+    """Return the largest backlog (T, B, N, R) after each step that is on time; None without deadlines."""
     if patience is None:
         return None
     return max_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

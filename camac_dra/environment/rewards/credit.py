@@ -166,7 +166,7 @@ def _closed_form(
 
 
 def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
-    """Return the rise (B, N, R) in the others' ratio of grant to request if an agent requested nothing."""
+    """Return the rise (B, N, R) in a group's common grant-to-request ratio if an agent requested nothing."""
     contention_model = step.contention_model
     groups = step.contention_model.groups
     without = requests * groups.min_or_default(

@@ -357,7 +357,7 @@ class Edge(Dynamics):
         self._velocity = np.where(moved == self.users, self._velocity, -self._velocity)
 
     def _scatter_by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
-        """Scatter ``values`` (B, N, L) to their ``server`` (B, N, L) in an array of zeros (B, N, R)."""
+        """Scatter ``values`` (B, N, L) to each user's L nearest ``server`` indices, in zeros (B, N, R)."""
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
         return out

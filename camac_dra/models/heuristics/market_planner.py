@@ -111,7 +111,10 @@ class MarketPlanner(Heuristic):
         arrivals: np.ndarray,
         length: np.ndarray,
     ) -> np.ndarray:
-        """Return the value (T, B, N, R, L) of one more waiting unit after each period, by queue length."""
+        """Return the value (T, B, N, R, L) of leaving one more unit unserved, by backward induction.
+
+        There is a value for the end of each of the T planning periods, at each of the L queue lengths.
+        """
         holding = env.config.holding_cost
         loss = env.config.loss_cost
         value = np.empty((*arrivals.shape, self._lengths + 2))

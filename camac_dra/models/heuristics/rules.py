@@ -107,7 +107,7 @@ class TunedAIMD(AIMD):
     max_window = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return the maximum requests (B, N, R), capped at the AIMD windows, which count fair shares."""
+        """Return the maximum requests (B, N, R), capped at the AIMD windows, measured in fair shares."""
         return np.minimum(env.state.offer.most, self._window * env.state.fair_share)
 
 

@@ -463,7 +463,7 @@ def _add_durations(
 
 
 def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
-    """Fill an end-time column's empty cells from another, for logs with one for failed jobs."""
+    """Fill an end-time column's empty cells from another, as when failed jobs have their own end column."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
     either = other.has_topic("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())

@@ -349,7 +349,7 @@ def _can_fill(covered: np.ndarray, step_seconds: float) -> bool:
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
-    """Return the start and length of the longest run without a price, given each step's coverage (T,)."""
+    """Return the start and length of the longest run without a price, from each step's priced share (T,)."""
     edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= _TINY, [False]])))
     if not len(edges):
         return 0, 0

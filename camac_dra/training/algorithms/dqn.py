@@ -181,7 +181,7 @@ class DQN(ReplayLearner[QNetworks]):
 
     @staticmethod
     def _action_gap(networks: QNetworks, batch: Batch) -> torch.Tensor:
-        """Return the target network's highest minus chosen Q-value (rows, D), in reward units."""
+        """Return the target network's best minus chosen Q-value per component (rows, D), in reward units."""
         q = networks.by_component(networks.target(networks.scaled(batch["states"])))  # (rows, D, W)
         gap = networks.credited(q.amax(-1, keepdim=True) - q.gather(-1, batch["actions"][..., None]))
         return gap if networks.return_scaler is None else gap * networks.return_scaler.std

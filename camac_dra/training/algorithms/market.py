@@ -169,7 +169,7 @@ class Market(Learner[Bidder]):
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
     def _calibrate_queue_unit(self, fragment: Fragment) -> None:
-        """Choose the networks' unit of queue length, so that 95 % of non-empty queues are at most 8 long.
+        """Choose the networks' unit of queue length, so that 95 % of non-empty queues are at most 8 units.
 
         The unit stays fixed after the first gradient update, or if a maximum queue length determines it.
         """

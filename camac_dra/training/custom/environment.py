@@ -81,7 +81,7 @@ class _TrainingCredit:
             self._core.rewarder = self._rewarder
 
     def assign(self, returned: np.ndarray) -> np.ndarray:
-        """Return the credited rewards (N,), or ``returned`` once the user's ``step`` has changed any."""
+        """Return the credited rewards (N,), or ``returned`` if the user's ``step`` has ever changed one."""
         self._changed |= self._core_rewards is None or not np.array_equal(returned, self._core_rewards)
         return returned if self._changed else self._credited
 

@@ -191,7 +191,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
     def _fit(
         self, history: ObservationHistory, pause: Callable[[], object]
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Train the candidates on ``history``; return their losses (n,) and the acting networks' on it."""
+        """Train the candidates on ``history``; return their losses (n,) on it, then the acting networks'."""
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]

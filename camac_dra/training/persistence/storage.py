@@ -115,7 +115,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
-    """Map the old paths of a run's moved input files to the new ones, by the digests in ``data``."""
+    """Map the old paths of a run's moved input files to the new ones, given ``data``'s digests by path."""
     before = recorded_data(run_dir)
     paths = {digest: path for path, digest in data.items()}
     return {path: paths[digest] for path, digest in before.items() if digest in paths and path not in data}

@@ -357,7 +357,7 @@ def _verdict(failed: Sequence[str], scores: Mapping[str, np.ndarray], improvemen
 def _aggregate_scores(
     trained: Rows, shared_scores: Mapping[str, np.ndarray], rng: np.random.Generator
 ) -> Rows:
-    """Return each algorithm's interquartile mean score, per scenario and over those that all ran on."""
+    """Return each algorithm's interquartile mean score per scenario, and over the scenarios that all ran."""
     groups = [
         (scenario, algorithm, np.array([row["score"] for row in runs]))
         for scenario, group in _group_by("scenario", trained).items()
@@ -407,7 +407,7 @@ def _improvement_probabilities(shared_scores: Mapping[str, np.ndarray], rng: np.
 
 
 def _curve_bands(curves: Rows) -> Rows:
-    """Return each algorithm's interquartile mean curve and band, over the episodes that all seeds have."""
+    """Return each algorithm's interquartile mean over seeds, with its band, where every seed has data."""
     rows = []
     rng = np.random.default_rng(0)
     for algorithm, group in _group_by("algorithm", curves).items():

@@ -539,6 +539,6 @@ class EnvironmentConfig(ForeignProblem):
 
 
 def _parse_index(prefix: str, name: str) -> int:
-    """Return the 3 of a generated name such as ``agent_3``, or -1 for any other name or ``prefix``."""
+    """Return the number in a generated name ``<prefix>_<number>``, such as ``agent_3``; otherwise -1."""
     before, _, number = name.rpartition("_")
     return int(number) if before == prefix and re.fullmatch("0|[1-9][0-9]{0,17}", number) else -1

@@ -112,7 +112,7 @@ def _is_text(text: str, tag: str, node: Node | None) -> bool:
 
 
 def _keep_text(value: yaml.Node, node: Node | None) -> None:
-    """Tag the scalars in a YAML ``value``, such as ``007``, as strings wherever ``node`` expects text."""
+    """Tag YAML scalars, such as ``007``, as strings wherever the JSON schema ``node`` expects text."""
     if node is None:
         return
     if isinstance(value, yaml.ScalarNode):

@@ -111,7 +111,7 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _find_header_below_title(head: str, first: Header) -> Header | None:
-    """Return the header below the row ``first`` if that has too few cells to be more than a title."""
+    """Return the real header if the row ``first`` is a title, with too few cells for one; else None."""
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:
         return None

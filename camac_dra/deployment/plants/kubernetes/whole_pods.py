@@ -137,8 +137,8 @@ class _Ledger:
         """Return extra spare quota (R,) for one namespace, so that it can start an unusually large pod.
 
         A namespace without workload controllers (such as Jobs) gets all available capacity. Controllers would
-        fill it at once, whatever the agents decide, so their quota rises only to an equal share, or by
-        ``largest`` (R,), the largest pod in any namespace, above their usage.
+        fill it at once, whatever the agents decide, so their quota rises only to the larger of an equal share
+        and their usage plus ``largest`` (R,), the largest pod in any namespace.
         """
         room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:
