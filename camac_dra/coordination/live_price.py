@@ -64,10 +64,7 @@ _NOT_REPORTED = NoPrice(
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the constant price that training used for resources without recorded prices.
-
-    The result is the replay setting ``price_base``, or 0 if the configuration has no replay section.
-    """
+    """Return the constant price that training used for resources without recorded ones; 0 without replay."""
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base
 

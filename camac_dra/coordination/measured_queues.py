@@ -128,10 +128,7 @@ class MeasuredQueues(Queues):
         return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Remove the work done in this step from the queues, oldest work first.
-
-        Returns the new state of the queues and the outcome of the step.
-        """
+        """Remove this step's work from the queues, oldest first; return their new state and the outcome."""
         pending = draw.arrivals
         world, draw = _reconcile(world, draw)
         if self.patience is None:

@@ -35,11 +35,7 @@ class TrainingClock:
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> TrainingClock:
-        """Return the time settings (step length, steps per day and time zone) that were used in training.
-
-        They are derived from the training data. If that data is unavailable, the configuration is used
-        instead.
-        """
+        """Return the clock used in training, from its data or, if that is unavailable, its configuration."""
         from camac_dra.environment.dynamics.replay import ReplayDynamics
 
         try:
@@ -64,10 +60,7 @@ class TrainingClock:
         return str(self.timezone)
 
     def day_fraction(self, timestamp: float) -> float:
-        """Return the time of day at a Unix timestamp, as a fraction of a day in this clock's time zone.
-
-        For example, 06:00 gives 0.25.
-        """
+        """Return a Unix timestamp's time of day in this clock's zone, as a fraction: 06:00 gives 0.25."""
         local = datetime.fromtimestamp(timestamp, self.timezone)
         midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
         return (local - midnight).total_seconds() / SECONDS["d"]

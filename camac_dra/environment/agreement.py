@@ -18,10 +18,7 @@ _MIN_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive val
 
 
 def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
-    """Divide each agent's ``amounts`` (..., N, R) by its fair share (N, R).
-
-    The result is 0 where the fair share is 0.
-    """
+    """Divide each agent's ``amounts`` (..., N, R) by its fair share (N, R). A share of 0 gives 0."""
     return amounts * np.divide(1.0, fair_share, out=np.zeros_like(fair_share), where=fair_share > 0.0)
 
 
@@ -38,10 +35,7 @@ class AgreementContext:
     def build(
         cls, constraints: Constraints, capacity: np.ndarray, weights: np.ndarray, max_request: np.ndarray
     ) -> AgreementContext:
-        """Build the context for one step from the capacity, the agents' weights and ``max_request``.
-
-        ``max_request`` (B, N, R) holds the largest amount that each agent may request.
-        """
+        """Build one step's context. ``max_request`` (B, N, R) is the most that each agent may request."""
         queues = in_fair_shares(max_request, constraints.fair_share)
         return cls(capacity, constraints.groups, weights, queues)
 

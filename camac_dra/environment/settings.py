@@ -18,10 +18,7 @@ STREAMS = ("exogenous", "mechanism", "communication", "preference")
 
 
 def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> CoordinationConfig:
-    """Return the ``coordination`` section of ``config``.
-
-    If ``config`` is only an ``environment`` section, the default coordination settings are returned.
-    """
+    """Return the ``coordination`` section, or its defaults if ``config`` is only an ``environment`` one."""
     if isinstance(config, Mapping) and "environment" in config:
         config, _ = settled(config)
     return config.coordination if isinstance(config, Config) else CoordinationConfig()

@@ -64,10 +64,7 @@ class AgentSpaces:
             raise ModelError(str(error)) from None
 
     def possible_actions(self, index: int) -> np.ndarray | None:
-        """Return a mask of the actions in the common action space that are valid for this agent.
-
-        Returns None if actions are continuous.
-        """
+        """Return a mask of this agent's valid actions in the common space; None if they are continuous."""
         return None if self._common.masks is None else self._common.masks[index]
 
     def common_mask(self, index: int, action_mask: Any) -> np.ndarray | None:

@@ -243,9 +243,6 @@ def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
 
 
 def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
-    """Return whether ``model`` customises the forward pass that it inherits from the class ``base``.
-
-    It does so if it overrides the method ``forward`` or ``outputs``, or if it has forward hooks.
-    """
+    """Return whether ``model`` overrides ``forward`` or ``outputs`` of ``base``, or has forward hooks."""
     overridden = overridden_methods(model, base, ("forward", "outputs"))
     return bool(overridden or model._forward_hooks or model._forward_pre_hooks)

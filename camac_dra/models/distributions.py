@@ -342,10 +342,7 @@ class SquashedGaussianHead(GaussianHead):
         self.num_deviations = 0
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
-        """Return squashed Gaussians for ``inputs`` (2 * D, rows).
-
-        The inputs are the means and log standard deviations before squashing.
-        """
+        """Return squashed Gaussians for means and log standard deviations (2 * D, rows) before squashing."""
         return SquashedGaussianDistribution(inputs)
 
 
@@ -480,11 +477,7 @@ def _check_bounded(algorithm: str, space: spaces.Space) -> None:
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
-    """Return the action head for a policy that bids.
-
-    This is a `BidHead` if ``space`` is a ``Box`` with one element. For any other space, it is the result of
-    `make_action_head`.
-    """
+    """Return a bidding policy's head: a `BidHead` for a one-element ``Box``, else `make_action_head`'s."""
     if isinstance(space, spaces.Box) and space.shape == (1,):
         return BidHead(space.low, space.high)
     return make_action_head(space)

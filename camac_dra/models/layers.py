@@ -29,10 +29,7 @@ def make_activation(name: str) -> nn.Module:
 
 
 def make_generator(seed: Seed) -> torch.Generator | None:
-    """Return a random generator for weight initialisation, seeded with ``seed`` if that is an integer.
-
-    If ``seed`` is already a generator, or is None, it is returned unchanged.
-    """
+    """Return a generator for weight initialisation from an integer seed. A generator or None is kept."""
     return torch.Generator().manual_seed(seed) if isinstance(seed, int) else seed
 
 
@@ -196,10 +193,7 @@ class RecurrentTorso(nn.Module):
         return self.mlp.make_decider(actor) if hasattr(self.mlp, "make_decider") else None
 
     def recurrent_step(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Advance one step on inputs (rows, input_size), and return the features and the new hidden state.
-
-        Both results are the same tensor (rows, M).
-        """
+        """Step on inputs (rows, input_size); return one tensor (rows, M) as features and hidden state."""
         memory = self.cell(self.mlp(x), memory)
         return memory, memory
 

@@ -53,10 +53,7 @@ class TrainingStatus:
 
 
 def find_run_directory(path: StrPath) -> Path | None:
-    """Return the run directory, given its own path or the path of one of its checkpoints.
-
-    Return None if ``path`` is neither.
-    """
+    """Return the run directory that ``path`` is, or is a checkpoint of; None if it is neither."""
     candidate = Path(path)
     store = Path(path).resolve().parent
     folders = [candidate, store.parent] if store.name == FOLDER else [candidate]

@@ -96,10 +96,7 @@ class RunningMoments:
         return np.where(constant, np.where(size > _MAX_EXACT, size, 1.0), deviation)
 
     def check_finite(self, name: str) -> None:
-        """Raise ``TrainingDivergedError`` unless the mean and standard deviation are finite as float32.
-
-        ``name`` is the quantity to mention in the error message, such as "returns".
-        """
+        """Raise ``TrainingDivergedError`` about ``name`` unless mean and deviation are finite as float32."""
         if not (np.abs([self.mean, self.std]) <= np.finfo(np.float32).max).all():
             raise TrainingDivergedError(
                 f"the mean and standard deviation of {name} must be finite, got NaN or infinity. The "
@@ -135,10 +132,7 @@ class ObservationScaler(nn.Module):
         return x
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as `RunningMoments`.
-
-        The result is empty if the scaler has not been fitted.
-        """
+        """Return this scaler's mean and variance as `RunningMoments`, empty if it has not been fitted."""
         return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
@@ -208,10 +202,7 @@ class ReturnScaler(nn.Module):
         self.register_buffer("std", torch.ones(()))
 
     def moments(self) -> RunningMoments:
-        """Return this scaler's mean and variance as `RunningMoments`.
-
-        The result is empty if the scaler has not been fitted.
-        """
+        """Return this scaler's mean and variance as `RunningMoments`, empty if it has not been fitted."""
         return RunningMoments.from_pretrained(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:

@@ -25,10 +25,7 @@ class ReportingEnvRunner(MultiAgentEnvRunner):
         return super().apply(partial(_result_or_error, func), *args, **kwargs)
 
     def sample_get_state_and_metrics(self) -> Any:
-        """Return the result of sampling, or the `CamacError` that sampling raised.
-
-        APPO and IMPALA sample through this method.
-        """
+        """Sample for APPO and IMPALA, and return the result or the `CamacError` that sampling raised."""
         return _result_or_error(super().sample_get_state_and_metrics)
 
 

@@ -167,10 +167,7 @@ class InStep(WholeEpochs):
     """The learner mixin of the configurations with arrays."""
 
     def build(self) -> None:
-        """Build the learner, and switch its Adam optimisers to the fused implementation.
-
-        An optimiser is left unchanged if its ``fused`` or ``foreach`` option is already set.
-        """
+        """Build the learner, and fuse its Adam optimisers unless ``fused`` or ``foreach`` is already set."""
         super().build()
         keep_freed_memory()
         for name in self.module.keys():  # noqa: SIM118 (not a dict)

@@ -173,10 +173,7 @@ class RLlibTraining:
         self._wait_for_start()
 
     def lost_on_resume(self) -> str | None:
-        """Return a message that tells the user which training state is lost when a run is resumed.
-
-        An example is DQN's replay buffer. The result is None before the first iteration.
-        """
+        """Return a message on the training state that resuming loses; None before the first iteration."""
         if not self.counters.iterations:
             return None
         replays = self._run.training.algorithm in ("DQN", "SAC")

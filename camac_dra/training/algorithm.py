@@ -350,10 +350,7 @@ class ArrayAlgorithm:
         self.learner.set_state(current, self.counters.env_steps)
 
     def lost_on_resume(self) -> str | None:
-        """Return a warning that names any training state that could not be restored from the checkpoint.
-
-        Return None if the run resumed exactly where it had stopped.
-        """
+        """Return a warning about training state that was not restored; None if the run resumed exactly."""
         if not self.counters.iterations:
             return None  # there was nothing to lose yet
         lost = None if self._experience_was_restored else self.learner.lost_on_resume()

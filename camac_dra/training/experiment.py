@@ -450,10 +450,7 @@ class Experiment:
         return page.write(self.run.path / REPORT)
 
     def best_checkpoint(self) -> Path:
-        """Return the folder of the checkpoint with the highest validation score.
-
-        If no checkpoint has a score, the folder of the latest checkpoint is returned.
-        """
+        """Return the checkpoint folder with the best validation score, or the latest if none has a score."""
         return find_checkpoint(self.run.path, prefer_best=True)
 
     def close(self) -> None:

@@ -184,11 +184,7 @@ class TrainingHistory:
     seconds: float = 0.0  # total training time, across resumes
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
-        """Add the results of one training iteration to the history.
-
-        ``row`` holds the iteration's metrics, as returned by `iteration_row`. ``episodes`` holds the metrics
-        of each episode that ended during the iteration.
-        """
+        """Add an iteration's `iteration_row`, and the metrics of each episode that ended during it."""
         if _curve_stride(self.iterations + 1) > _curve_stride(self.iterations):
             self.curves = {name: column[::2] for name, column in self.curves.items()}
         if self.iterations % _curve_stride(self.iterations + 1) == 0:
@@ -303,11 +299,7 @@ def pop_by_agent(episodes: Sequence[dict[str, float]], prefix: str) -> Row:
 def iteration_row(
     result: Mapping[str, Any], counters: Mapping[str, int], episodes: Sequence[Mapping[str, float]]
 ) -> Row:
-    """Collect the metrics of one training iteration in a flat dict.
-
-    The dict holds the run's progress counters, the learner's metrics averaged over the policies, and the
-    episode metrics averaged over ``episodes``.
-    """
+    """Return an iteration's counters and its metrics, averaged over policies or episodes, as a flat dict."""
     row: Row = {
         "iteration": counters["iterations"],
         **{k: v for k, v in counters.items() if k != "iterations"},
@@ -362,20 +354,13 @@ def policy_breakdown(result: Mapping[str, Any]) -> Breakdown:
 
 
 def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
-    """Return each agent's mean return, given ``returns`` of shape (episodes, N).
-
-    An episode is ignored if any of its returns is not finite.
-    """
+    """Return each agent's mean of ``returns`` (episodes, N), over the episodes in which all are finite."""
     known = returns[np.isfinite(returns).all(axis=1)]
     return {"reward": dict(zip(agent_ids, known.mean(axis=0).tolist(), strict=True))} if len(known) else {}
 
 
 def extremes(values: Row) -> Row:
-    """Limit ``values`` to `MAX_BREAKDOWN_SIZE` entries by keeping only the lowest and the highest ones.
-
-    If ``values`` is already small enough, it is returned unchanged. Otherwise, the kept entries are returned
-    in ascending order.
-    """
+    """Keep all ``values`` if at most `MAX_BREAKDOWN_SIZE`, else that many lowest and highest, ascending."""
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values
     ranked = sorted(values.items(), key=lambda item: item[1])

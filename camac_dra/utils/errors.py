@@ -188,10 +188,7 @@ class TrainingDivergedError(CamacError, ArithmeticError):
 
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
-    """Return a spelling suggestion for ``name``, such as ``" Did you mean 'x'?"``.
-
-    The suggestion is the most similar name in ``known``. If none is similar, the result is an empty string.
-    """
+    """Return ``" Did you mean 'x'?"`` for the most similar name in ``known``, or "" if none is similar."""
     names = {choice.casefold(): choice for choice in reversed(list(known))}  # ignore case
     near = difflib.get_close_matches(name.casefold(), names, n=1, cutoff=0.5)
     return f" Did you mean {names[near[0]]!r}?" if near else ""
@@ -275,10 +272,7 @@ def check_number(
 def check_array(
     name: str, value: Any, error: type[Exception], shape: tuple[int, ...] | None = None
 ) -> NDArray[np.float64]:
-    """Convert ``value`` to a float array, copying the data only if necessary.
-
-    If ``shape`` is given, check that the array has that shape.
-    """
+    """Convert ``value`` to a float array, copying only if necessary, and check its ``shape`` if given."""
     try:
         array = np.asarray(value, np.float64)
     except TypeError, ValueError:
@@ -289,11 +283,7 @@ def check_array(
 
 
 def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error: type[Exception]) -> None:
-    """Raise ``error`` if any element of ``values`` is invalid.
-
-    ``fits`` is a boolean array that is True where the corresponding element is valid. The error message shows
-    the first invalid element and its position.
-    """
+    """Raise ``error`` with the first element of ``values`` where ``fits`` is False, and its position."""
     if not fits.all():
         position = tuple(int(index) for index in np.argwhere(~fits)[0])
         raise error(f"{name} must be {rule}, got {values[position]} at {list(position)}")

@@ -59,10 +59,7 @@ def preserve_handlers(numbers: Iterable[int]) -> Iterator[None]:
 
 
 def as_ctrl_c(numbers: Iterable[int]) -> AbstractContextManager[list[int]]:
-    """Treat each of these signals as a Ctrl-C if it arrives during the block.
-
-    Like `handling`, the context manager yields a live list of the signals received so far.
-    """
+    """Treat these signals as Ctrl-C during the block, and yield a live list of those received so far."""
     return handling(numbers, _raise_sigint)
 
 

@@ -127,10 +127,7 @@ class SendQueue:
         return bool(self._unpacked) or self._sent < len(self._runs)
 
     def admit(self, envelope: RawEnvelope) -> bool:
-        """Append an envelope (a sender ID and a pickled message) to this queue, unless the queue is full.
-
-        Returns whether the envelope was appended.
-        """
+        """Append an envelope (sender ID, pickled message), or return False if the queue is full."""
         if self.full:
             return False
         if self._unpacked_bytes > RUN_BYTES:
@@ -173,10 +170,7 @@ class SendQueue:
         self._sent = 0
 
     def settle(self, ack: Ack) -> bool:
-        """Remove the messages that ``ack`` acknowledges from this queue.
-
-        Returns False if all of those messages had already been acknowledged, and True otherwise.
-        """
+        """Remove the messages that ``ack`` acknowledges; return False if all were already acknowledged."""
         sender_session = ack.sender_session
         offset = ack.offset
         before = self.settled.get(sender_session, offset)
@@ -264,11 +258,7 @@ class Outbox:
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:
-        """Tell the bus that the sending agent ``name`` exists.
-
-        The name is queued for upload to the shard that is responsible for the agent. Later calls with the
-        same name do nothing.
-        """
+        """Queue the name of a sending agent for upload to its shard. Repeated calls do nothing."""
         if name not in self.names:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
@@ -325,11 +315,7 @@ class Outbox:
         self.unsent[queue.shard].append(queue)
 
     def settle(self, ack: Ack) -> None:
-        """Process a recipient's acknowledgement of messages that this process sent.
-
-        The acknowledged messages are removed from the send queue. Any that the recipient rejected are stored
-        as dead letters.
-        """
+        """Remove acknowledged messages from their send queue, and store rejected ones as dead letters."""
         queue = self.queue_for(ack.recipient)
         with queue.lock:
             rejected = list(queue.rejected(ack))

@@ -116,10 +116,7 @@ class Shard:
         return client in self._sessions and self._sessions[client].number == session
 
     def alive(self, now: float, client: str, session: int) -> bool:
-        """Record a heartbeat from a client, and return whether the heartbeat was accepted.
-
-        It is accepted only if ``session`` is the number of the client's current connection to this shard.
-        """
+        """Record a client's heartbeat; return False instead if ``session`` is not its current connection."""
         if known := self.knows(client, session):
             self._sessions[client].last_seen = now
         return known
@@ -140,11 +137,7 @@ class Shard:
         return download
 
     def tick(self, now: float) -> None:
-        """Do the shard's periodic cleanup.
-
-        Clients that have been silent for too long are removed. So are the routing entries of agents that have
-        left the bus.
-        """
+        """Remove clients that have been silent for too long, and the routes of agents that have left."""
         if now < self._next_tick:
             return
         self._next_tick = now + TICK_SECONDS

@@ -116,10 +116,7 @@ class TopicStore:
         return self._senders.get(slot[0], OrderedDict()).get(slot[1])
 
     def read(self, slots: Sequence[Slot]) -> list[Latest]:
-        """Return the latest (version, pickled message) of each (sender, topic) pair.
-
-        The entry is None for a pair that has no value.
-        """
+        """Return the latest (version, pickled message) of each (sender, topic) pair; None if it has none."""
         values = map(self.get, slots)
         return [None if value is None else (value.version, value.payload) for value in values]
 
@@ -130,10 +127,7 @@ class TopicStore:
         return all((value := self.get(slot)) is not None and value.version >= at_least for slot in slots)
 
     def slots(self) -> list[Slot]:
-        """Return all stored (sender, topic) pairs.
-
-        For each sender, the least recently updated topic comes first.
-        """
+        """Return all stored (sender, topic) pairs, each sender's least recently updated topic first."""
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
     def forget_sender(self, sender: str, keep_client: str = "") -> None:

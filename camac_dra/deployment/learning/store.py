@@ -167,17 +167,11 @@ class LearningStore:
             self._state[name][agents] = values
 
     def get_agent_state(self, agents: np.ndarray) -> LearnerState:
-        """Return a copy of the latest learner state of the given agents.
-
-        ``agents`` is an array of agent indices, with shape (n,).
-        """
+        """Return a copy of the latest learner state of the agents with the given indices (n,)."""
         return {name: values[agents] for name, values in self._state.items()}
 
     def add(self, agents: np.ndarray, progress: LearningProgress) -> None:
-        """Record an actor's report on the online learning of its agents.
-
-        ``agents`` is an array of those agents' indices, with shape (n,).
-        """
+        """Record an actor's report on the online learning of its agents, given their indices (n,)."""
         if progress.error is not None:
             self.failed_update = progress.error
             self._record_problem(progress.error)

@@ -115,10 +115,7 @@ class ContentionModel:
         return Resolution(load, overload, share, grants)
 
     def inverse(self, capacity: np.ndarray | None) -> np.ndarray:
-        """Return 1 / capacity (B or 1, K, R).
-
-        The result is 0 where the capacity is infinite, and very large where the capacity is zero.
-        """
+        """Return 1 / capacity (B or 1, K, R): 0 for an infinite capacity, and very large for a zero one."""
         return self._nominal_inverse if capacity is None else _inverse(capacity)
 
     def granted_share_at(self, load: np.ndarray) -> np.ndarray:

@@ -156,17 +156,11 @@ class Groups:
         return least if self.covered else np.where(np.isfinite(least), least, default)
 
     def highest(self, values: FloatArray) -> FloatArray:
-        """Return the maximum of ``values`` over each agent's groups, with shape (B, N or 1, R).
-
-        An agent in no group gets 0.
-        """
+        """Return the maximum (B, N or 1, R) of ``values`` over each agent's groups; 0 if it is in none."""
         return values if self.single else -self.min_or_default(-values, 0.0)
 
     def min_over_members(self, values: FloatArray) -> FloatArray:
-        """Return the minimum (B, K, R) of ``values`` (B, N, R) over each group's members.
-
-        An empty group gets infinity.
-        """
+        """Return each group's minimum (B, K, R) of its members' ``values`` (B, N, R); infinity if empty."""
         if self.single:
             contiguous = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster
             return contiguous.min(axis=2)[:, None]

@@ -96,10 +96,7 @@ class Clearing:
         return Clearing(self.classes.among(agents), self.groups)
 
     def total(self, demand: FloatArray) -> FloatArray:
-        """Sum the demand (B, N, P, R) of the agents that belong to the same capacity groups.
-
-        Each such set of agents is one of C "classes", so the result has the shape (B, C, P, R).
-        """
+        """Sum demand (B, N, P, R) to (B, C, P, R), by class of agents that are in the same groups."""
         return _curve_by_group(self.classes, demand)
 
     def taken(

@@ -58,19 +58,12 @@ class SyntheticDynamics(Queues):
         self._chunk_start = 0
 
     def tariff(self, time: np.ndarray) -> np.ndarray:
-        """Return the price (T,) at each of the given steps.
-
-        Prices are known in advance and are the same for all resources.
-        """
+        """Return the price (T,) at the given steps. It is known in advance, and equal for all resources."""
         swing = np.sin(self._omega * time + 1.0)  # radians; the demand's phase is random
         return np.maximum(self.settings.price_base + self.settings.price_amplitude * swing, 0.0)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Sample the random quantities that stay fixed throughout each new episode.
-
-        These are each agent's mean demand, the phase of its daily cycle, and the fraction of its grants that
-        is usable.
-        """
+        """Sample each agent's mean demand, daily phase and usable share of grants, fixed for an episode."""
         settings = self.settings
         shape = self.cells[:2]
         base = np.ones(self.cells)  # (B, N, R)

@@ -100,10 +100,7 @@ class NeighbourDemand:
         self._list_pairs()
 
     def begin(self, weights: np.ndarray) -> None:
-        """Start new episodes, in which the agents have the given ``weights`` (B, N).
-
-        Each agent's neighbours are classified by whether their weight is above, equal to or below its own.
-        """
+        """Start new episodes, and classify each agent's neighbours by the agents' ``weights`` (B, N)."""
         self._weights = weights
         self._previous = np.zeros(self._shape)
         if self._mailbox is not None:
@@ -161,10 +158,7 @@ class NeighbourDemand:
             self._class = group + np.arange(num_envs)[:, None] * len(values)  # (B, N)
 
     def sums(self, pending: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-        """Return each agent's sums (B, N, 3 R) of pending demand over three classes of neighbours.
-
-        The classes are the neighbours whose weight is higher than, equal to and lower than the agent's own.
-        """
+        """Sum pending demand (B, N, 3 R) over each agent's neighbours of higher, equal and lower weight."""
         num_envs, agents, resources = self._shape
         if self._mailbox is not None:
             sums = self._masks @ self._mailbox.exchange(pending, rng)

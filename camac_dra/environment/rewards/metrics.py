@@ -44,10 +44,7 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def leave_one_out_jain(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return Jain's fairness index (B, N) of the ``ratios``, computed with each agent left out in turn.
-
-    Only the agents marked in ``counted`` contribute to the index.
-    """
+    """Return Jain's fairness index (B, N) of the ``counted`` agents' ratios, leaving out each in turn."""
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
     count = counted.sum(axis=1, keepdims=True) - counted

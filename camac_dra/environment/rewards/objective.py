@@ -60,10 +60,7 @@ class Objective:
         return replace(self, served=self.served - due, lost=self.lost + due, defers=bool(due.any()))
 
     def service(self) -> Objective:
-        """Return a copy of the objective in which grants are free.
-
-        It counts only the value of served demand and the costs of waiting and lost demand.
-        """
+        """Return a copy in which grants are free, so that only served, waiting and lost demand count."""
         return replace(self, price=np.zeros_like(self.price))
 
     def cost(self) -> Objective:
@@ -100,10 +97,7 @@ class Objective:
 
     @cached_property
     def lost_over_waiting(self) -> np.ndarray:
-        """The cost (B, N, R) of losing a unit of demand, minus the cost of letting it wait for a step.
-
-        The difference may be negative.
-        """
+        """The cost (B, N, R) of losing a unit of demand, minus that of a step's wait; may be negative."""
         return self.lost - self.waiting
 
     @cached_property
@@ -126,10 +120,7 @@ class Objective:
 
 
 def drawn_weights(config: EnvironmentConfig, rng: np.random.Generator, num_envs: int) -> np.ndarray:
-    """Return the agents' weights (B, N) for new episodes.
-
-    The weights are ``config.weights`` if that is set. Otherwise they are sampled at random.
-    """
+    """Return the agents' weights (B, N) for new episodes: ``config.weights`` if set, or else random ones."""
     if config.weights is not None:
         return np.tile(np.asarray(config.weights, float), (num_envs, 1))
     size = (num_envs, config.num_agents)

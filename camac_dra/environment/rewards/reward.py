@@ -176,10 +176,7 @@ class Preferences:
         self.fixed = values / values.sum()
 
     def begin(self, rng: np.random.Generator) -> None:
-        """Choose the objective weights for new episodes.
-
-        This method does nothing unless ``environment.objective_weights`` is ``sampled``.
-        """
+        """Choose new episodes' objective weights, if ``environment.objective_weights`` is ``sampled``."""
         if not self.shown:
             return
         if self.fixed is not None:

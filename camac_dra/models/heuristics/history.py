@@ -71,10 +71,7 @@ def published_within_deadline(dynamics: Dynamics, draw: Draw) -> np.ndarray | No
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the number of steps in a day, rounded to an integer.
-
-    Returns None if the scenario has no daily cycle, or if a day is shorter than two steps.
-    """
+    """Return the rounded number of steps in a day; None without a daily cycle of at least two steps."""
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 

@@ -558,10 +558,7 @@ def name_policy_in_errors(name: str) -> Iterator[None]:
 
 
 def total_env_steps(config: Config) -> int:
-    """Return the run's total number of environment steps.
-
-    Hyperparameter schedules run over this number of steps.
-    """
+    """Return the run's total number of environment steps, over which hyperparameter schedules run."""
     return config.training.num_episodes * config.environment.max_episode_length
 
 

@@ -120,10 +120,7 @@ class Market(Learner[Bidder]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments per worker, and the episode length.
-
-        By default, the workers share at most 20 environments.
-        """
+        """Return the environments per worker (by default, a share of at most 20) and the episode length."""
         problem = config.environment
         default = max(1, min(20, 2_000 // (problem.num_agents * problem.num_resources)))
         return envs_per_worker(config, default), problem.max_episode_length

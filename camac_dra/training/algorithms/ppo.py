@@ -126,10 +126,7 @@ class ActorCritic(Actor):
 
 
 def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
-    """Return the part (..., F) of an agent's scaled observation that describes the agent itself.
-
-    The observations ``x`` have the shape (..., *input_shape).
-    """
+    """Return the part (..., F) of scaled observations (..., *input_shape) that describes the agent itself."""
     return x[..., 0, :-1] if len(input_shape) == 2 else x
 
 

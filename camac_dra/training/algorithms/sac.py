@@ -38,10 +38,7 @@ class TwinCritics(nn.Module):
         self.second = ValueNetwork(inputs, **layers, picture=picture, seed=generator)
 
     def forward(self, x: torch.Tensor, actions: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the two critics' Q-values, each with the shape (rows,).
-
-        The inputs are scaled observations (rows, F) and actions (rows, D).
-        """
+        """Return both critics' Q-values (rows,) for scaled observations (rows, F) and actions (rows, D)."""
         both = torch.cat([x, actions], dim=1)
         return self.first(both)[:, 0], self.second(both)[:, 0]
 

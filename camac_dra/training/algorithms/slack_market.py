@@ -45,10 +45,7 @@ class SlackMarket(Learner[Actor]):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments per worker, and the episode length.
-
-        By default, problems with more agents or resources use fewer environments.
-        """
+        """Return the environments per worker (by default, fewer in large problems) and the episode length."""
         problem = config.environment
         default = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
         return envs_per_worker(config, default), problem.max_episode_length

@@ -44,10 +44,7 @@ _PROBE_ROWS = 64
 
 
 def check_environment(env: Any) -> None:
-    """Raise `ConfigurationError` unless ``env`` has the attributes of an `Environment`.
-
-    A wrapper is accepted if it forwards attribute access to an `Environment`.
-    """
+    """Raise `ConfigurationError` unless ``env`` has an `Environment`'s attributes, its own or forwarded."""
     if missing := [name for name in _REQUIRED_ATTRIBUTES if not hasattr(env, name)]:
         raise ConfigurationError(
             f"env must be an Environment or a wrapper around one, but {type(env).__name__} has no attribute "
@@ -57,10 +54,7 @@ def check_environment(env: Any) -> None:
 
 
 def find_environment_change(env: Environment) -> str | None:
-    """Return the name of a customised part of ``env``, such as ``step``, or None if there is none.
-
-    A part counts as customised if rebuilding ``env`` from its configuration would not reproduce that part.
-    """
+    """Return the name of a part of ``env`` that its configuration would not reproduce, or None."""
     inner = getattr(env.step, "__self__", env)  # unwraps a wrapper that only forwards step
     for name, function in _EPISODE_METHODS.items():
         if function_of(env if name in ("step", "reset") else inner, name) is not function:
@@ -72,10 +66,7 @@ def find_environment_change(env: Environment) -> str | None:
 
 
 def find_core_change(core: VectorEnvironment) -> str | None:
-    """Return the name of a customised part of a vector environment, or None if there is none.
-
-    A part counts as customised if rebuilding ``core`` from its configuration would not reproduce that part.
-    """
+    """Return the name of a part of ``core`` that its configuration would not reproduce, or None."""
     config = core.config
     configured = Constraints.from_config(config)
     limits = ("capacity", "agent_limit", "access")

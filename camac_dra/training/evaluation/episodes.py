@@ -99,10 +99,7 @@ class EvaluationResult(Method):
         return self.score_metric.factor * float(self.episodes[self.score_metric.key].mean())
 
     def means(self) -> dict[str, float]:
-        """Return the mean of every metric over the episodes.
-
-        The result also has ``avg_reward`` and ``std_reward``, the reward's mean and standard deviation.
-        """
+        """Return every metric's mean over the episodes, plus ``avg_reward`` and ``std_reward``."""
         reward = self.episodes["reward"]
         means = {name: float(values.mean()) for name, values in self.episodes.items()}
         return {"avg_reward": means["reward"], "std_reward": float(reward.std()), **means}

@@ -49,10 +49,7 @@ class Ledger:
 
     @property
     def on_time(self) -> float:
-        """The fraction of work that was on time, computed as ``served / (served + late)``.
-
-        Work that is still waiting is not counted.
-        """
+        """The fraction of work on time, ``served / (served + late)``. Waiting work is not counted."""
         finished = float(self.served.sum() + self.late.sum())
         return 1.0 - float(self.late.sum()) / finished if finished > 0.0 else 1.0
 
@@ -84,10 +81,7 @@ class Bookkeeper:
         self._steps: list[tuple[np.ndarray, ...]] = []
 
     def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
-        """Record one step.
-
-        ``price`` has shape (E, 1, R) or (1, 1, R). ``step`` contains the arrays of `StepResult.info`.
-        """
+        """Record one step, given its ``price`` (E or 1, 1, R) and the arrays of `StepResult.info`."""
         amounts = (step[name].sum(axis=1) for name in ("grants", "served", "lost", "backlog"))
         backlog_value = (self._unit_value * step["backlog"]).sum(axis=(1, 2))
         self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_value, *amounts))

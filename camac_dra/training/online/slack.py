@@ -88,11 +88,7 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
 
     @torch.no_grad()
     def act(self, observations: np.ndarray) -> np.ndarray:
-        """Return the agents' bids, given their observations.
-
-        ``observations`` has the shape (n, F), for n agents and F features. The result (n, P, R) holds each
-        agent's demand at P price levels for each of R resources.
-        """
+        """Return the agents' bids (n, P, R), their demand at P price levels, for observations (n, F)."""
         bids = self.acting(torch.tensor(observations, dtype=torch.float32))
         return bids.unflatten(1, (-1, self.acting.num_resources)).numpy()
 

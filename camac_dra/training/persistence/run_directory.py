@@ -216,10 +216,7 @@ class RunDirectory:
 
 
 def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
-    """Return the records in a ``provenance.json``, one per start or resume of the run.
-
-    Return an empty list if the file is damaged.
-    """
+    """Return the records in a ``provenance.json``, one per start or resume; empty if it is damaged."""
     try:
         return [*json.loads(provenance)["sessions"]]
     except ValueError, KeyError, TypeError:
@@ -239,10 +236,7 @@ def recorded_data(run_dir: Path) -> dict[str, str]:
 
 
 def has_only_startup_files(names: Iterable[str]) -> bool:
-    """Return whether ``names`` contains only files that a run writes before its first checkpoint.
-
-    ``names`` holds paths relative to the run's folder.
-    """
+    """Return whether a run writes all these files, relative to its folder, before its first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 

@@ -38,10 +38,7 @@ def check_no_credentials(url: str, option: str, remedy: str = _USE_PROVIDERS_VAR
 
 
 def working_copy(url: str, folder: str) -> Path:
-    """Return the local path, under ``folder``, that holds the copy of a remote folder.
-
-    For example, the URL ``s3://bucket/prefix`` and the folder ``runs`` give ``runs/s3/bucket/prefix``.
-    """
+    """Return the local path of a remote folder's copy: ``<folder>/s3/bucket/x`` for ``s3://bucket/x``."""
     parts = urlsplit(url)
     names = [parts.scheme, parts.netloc, *parts.path.split("/")]
     if sys.platform == "win32":  # HOST:PORT is not a valid folder name, and C: would restart the path

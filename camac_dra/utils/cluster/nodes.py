@@ -211,10 +211,7 @@ def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> 
 
 
 def can_autoscale() -> bool:
-    """Return whether an autoscaler may add nodes to this cluster.
-
-    This is assumed to be the case if the cluster was created by Ray's cluster launcher or by KubeRay.
-    """
+    """Return whether an autoscaler may add nodes, as is assumed under Ray's cluster launcher or KubeRay."""
     managed = any("ray.io/node-group" in node["Labels"] for node in ray.nodes())
     return managed or "RAY_CLUSTER_NAME" in os.environ or os.path.exists(os.path.expanduser(LAUNCHER_CONFIG))
 

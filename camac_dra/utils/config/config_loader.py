@@ -277,10 +277,7 @@ def _overlaid(
 
 
 def scenarios() -> dict[str, tuple[About, Config]]:
-    """Return an ``(About, Config)`` pair for each built-in scenario, keyed by the scenario's name.
-
-    `About` holds the description from the ``about`` section of the scenario's configuration file.
-    """
+    """Return each built-in scenario's `About` (its file's ``about`` section) and `Config`, by name."""
     descriptions = {name: read_config_file(file)[0].get("about") for name, file in SHIPPED.items()}
     return {name: (About(**about), build_config(name)) for name, about in descriptions.items() if about}
 

@@ -249,10 +249,7 @@ def _cap_infinite_distances(distances: np.ndarray) -> np.ndarray:
 
 @contextmanager
 def default_style() -> Iterator[None]:
-    """Return a context manager that temporarily applies Matplotlib's default style instead of the user's.
-
-    The result can also be used as a decorator.
-    """
+    """Apply Matplotlib's default style instead of the user's, within a block or a decorated function."""
     import matplotlib.style
 
     with matplotlib.style.context("default"):

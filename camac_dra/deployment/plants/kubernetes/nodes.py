@@ -23,10 +23,7 @@ class Supply:
 
 
 def read_supply(api: Api, resources: Resources) -> Supply | None:
-    """Return the total allocatable resources of the cluster's nodes.
-
-    The result is None if the cluster has no nodes, or if listing the nodes is forbidden.
-    """
+    """Return the nodes' total allocatable resources; None if there are no nodes or listing is forbidden."""
     total, tainted = np.zeros((2, len(resources.names)))
     out_of_service = {}
     nodes = list(api.objects("nodes", tolerate=(403,)))

@@ -52,10 +52,7 @@ def compute_quotas(
 
 
 def rotate(rows: list[int], turn: int) -> list[int]:
-    """Rotate a list of namespace indices left by ``turn`` positions, and return the new list.
-
-    As ``turn`` increases, the namespaces take turns at being first.
-    """
+    """Return namespace indices rotated left by ``turn``, so that the namespaces take turns to go first."""
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
 

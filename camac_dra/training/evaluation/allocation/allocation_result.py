@@ -162,10 +162,7 @@ class Comparison(ComparisonResult):
         return Verdict.of(self.subject.name, rival.name, leads, optimum=optimum)
 
     def evaluation(self) -> dict[str, Any]:
-        """Return the ``evaluation`` section of ``metrics.json``.
-
-        The section includes the evaluated policy's result as a fraction of the optimum.
-        """
+        """Return the ``evaluation`` section of ``metrics.json``, with the policy's share of the optimum."""
         first = self.subject
         return {
             **{name: first.measures[name] for name in ("avg_reward", "std_reward", "success_rate")},
@@ -312,11 +309,7 @@ def _demand_shares(measures: Mapping[str, float]) -> tuple[float, float, float]:
 
 
 def notes(comparison: Comparison) -> str:
-    """Return the footnotes of the comparison table as one text.
-
-    The footnotes define the columns, and give the optimum's value or the reason why it is unknown. They end
-    with the `remarks` on how the policies were evaluated.
-    """
+    """Return the comparison table's footnotes as one text: on its columns, the optimum, and `remarks`."""
     metric = comparison.score_metric
     lines = [describe_ranking(metric) if metric else describe_optimum(comparison.reference)]
     definitions = [_OPTIMUM_NOTE] if metric is None and comparison.reference.optimum is not None else []
@@ -329,11 +322,7 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return the table's footnotes about how the policies were evaluated.
-
-    The footnotes say whether actions were sampled, which baselines had information that the agents lacked,
-    and which baselines were left out for lack of time.
-    """
+    """Return footnotes on sampled actions, baselines with extra information, and baselines left out."""
     extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *action_mode_notes(comparison.action_mode),

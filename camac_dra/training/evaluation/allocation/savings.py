@@ -122,10 +122,7 @@ class Savings:
     def of(
         cls, results: Sequence[EvaluationResult], at_once: EvaluationResult, reference: Reference
     ) -> Savings:
-        """Compute each policy's savings from ``results``.
-
-        The first entry of ``results`` must belong to the policy under evaluation.
-        """
+        """Compute each policy's savings from ``results``, whose first entry must be the evaluated policy."""
         baseline = at_once.ledger
         optimum = reference.ledger
         assert baseline is not None  # on a price trace
@@ -145,10 +142,7 @@ class Savings:
 
     @property
     def at_once(self) -> Saving:
-        """The result of the baseline that runs all work immediately.
-
-        All savings are measured against this baseline.
-        """
+        """The result of running all work immediately, against which all savings are measured."""
         return next(iter(self.rows.values()))
 
     @property
@@ -198,10 +192,7 @@ class Savings:
 
     @property
     def nothing_to_save(self) -> bool:
-        """Whether even the optimal plan does no better than running all work immediately.
-
-        The value is False if the optimum is unknown.
-        """
+        """Whether even the optimum does no better than running all work at once; False if it is unknown."""
         return OPTIMUM in self.rows and self.rows[OPTIMUM].gain <= self.tolerance
 
     def to_dict(self) -> dict[str, Any]:

@@ -45,10 +45,7 @@ _SAME_PRICE = 0.005  # mean prices within this many standard deviations count as
 
 
 def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
-    """Return the headline sentences that compare the evaluated policy with the best baseline.
-
-    If the baseline does better than the policy, the sentence about the baseline comes first.
-    """
+    """Return headline sentences on the policy and the best baseline, which comes first if it is better."""
     row = savings.subject
     if savings.nothing_to_save:
         return ["There is nothing to save here.", "Running everything at once is optimal."]
@@ -68,11 +65,7 @@ def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
 
 
 def lead(savings: Savings, verdict: Verdict | None) -> str:
-    """Return the opening paragraph of the savings report.
-
-    The paragraph states how the evaluated policy performed. It also explains that savings are measured
-    against running all work immediately.
-    """
+    """Return the savings report's opening paragraph: how the policy did, and against which baseline."""
     return " ".join([*conclusion(savings, verdict), "The baseline is to run everything at once."])
 
 
@@ -93,11 +86,7 @@ def facts(savings: Savings) -> Iterator[tuple[str, str]]:
 def sections(
     savings: Savings, verdict: Verdict | None, problem: EnvironmentConfig, remarks: Sequence[str]
 ) -> list[PageSection]:
-    """Return the sections of the savings report.
-
-    They show the price and resource usage over a few days, the savings in each period (such as a week),
-    and a ranking of the policies.
-    """
+    """Return the savings report's sections: price and usage, savings by period, and the policies' ranking."""
     return [
         _price_and_use_section(savings, problem),
         *_period_sections(savings),

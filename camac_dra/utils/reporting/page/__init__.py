@@ -238,11 +238,7 @@ def make_agent_table(
 
 
 def make_dot_entry(value: float, ends: Sequence[float] = (), *, is_main_series: bool) -> dict[str, float]:
-    """Return the data for one table row's dot plot, as an item for `PageTable.dots`.
-
-    ``value`` is drawn as a dot. ``ends`` optionally gives the lower and upper bounds of its confidence
-    interval.
-    """
+    """Return an item of `PageTable.dots`: a dot at ``value``, and the ``ends`` of any confidence interval."""
     return {
         MAIN_SERIES if is_main_series else OTHER_SERIES: value,
         **dict(zip(("low", "high"), ends, strict=False)),
