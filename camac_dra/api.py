@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 import pandas as pd
 
 from camac_dra.coordination.agent import Agent
+from camac_dra.deployment.learning.store import ONLINE_LEARNING_CAVEAT, has_learned_online
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoint_config import checkpoint_and_config
 from camac_dra.models.policy_loading import load_policy, load_policy_for
@@ -25,6 +26,7 @@ from camac_dra.training.training_loop import Status
 from camac_dra.utils.cluster.ray_session import own_address, quiet_ray
 from camac_dra.utils.config.code_settings import with_script_code
 from camac_dra.utils.config.config_loader import Source, build_config
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.imports import check_not_importing
@@ -63,8 +65,9 @@ class Run:
     def evaluate(self, overrides: Mapping[str, Any] | None = None) -> pd.DataFrame:
         """Compare the agents with their baselines, print the table, and return its figures by policy.
 
-        The columns are the keys of the rows in ``comparison.json``, joined by dots. ``overrides`` change the
-        test, as ``{"training.evaluation_episodes": 100}`` does.
+        The columns are the keys of the rows in ``comparison.json``, joined by dots; in a competitive game,
+        those of its rows ``against_random``. ``overrides`` change the test, as
+        ``{"training.evaluation_episodes": 100}`` does.
         """
         _, config = _agents_and_config(self.checkpoint, self.config, overrides, trust=True)
         policy = load_policy_for(self.checkpoint, config.environment.held_out(), trust=config)
@@ -72,6 +75,8 @@ class Run:
         result = run_evaluation(policy, config, select_heuristics(config), self.folder, display)
         if not self.quiet:
             show(result.table())
+        for caveat in [*policy.caveats, *[ONLINE_LEARNING_CAVEAT] * has_learned_online(self.checkpoint)]:
+            warn_once(caveat)
         figures = result.to_dict()
         return pd.json_normalize(figures.get("against_random", figures["rows"])).set_index("name")
 

@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import subprocess
 import sys
 from functools import partial
@@ -14,8 +15,6 @@ import pytest
 
 import camac_dra
 from camac_dra.run import main
-from camac_dra.training.experiment import Experiment
-from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from tests import notebook
@@ -148,11 +147,19 @@ def test_bad_input_is_refused_and_leaves_no_folder(simulator, settings, message,
     assert list(tmp_path.iterdir()) == []
 
 
-def test_interrupted_training_raises_and_is_not_evaluated(train, tmp_path, monkeypatch):
-    monkeypatch.setattr(Experiment, "train", lambda self: Status.INTERRUPTED)
+def test_ctrl_c_leaves_a_run_that_opens_and_no_comparison(train, tmp_path):
+    class Interrupted(notebook.Lamps):
+        def step(self, actions):
+            if list(tmp_path.glob("*/events.out.*")) and not sent:
+                sent.append(signal.raise_signal(signal.SIGINT))
+            return super().step(actions)
+
+    sent = []
     with pytest.raises(KeyboardInterrupt, match="stopped with a checkpoint in"):
-        train(notebook.Lamps)
-    assert not list(tmp_path.glob("*/comparison.json"))
+        train(Interrupted, **{"training.num_episodes": 10_000})
+    (folder,) = tmp_path.iterdir()
+    assert camac_dra.open_run(folder, {FACTORY: notebook.Lamps}).checkpoint.is_dir()
+    assert not (folder / "comparison.json").exists()
 
 
 def test_module_that_trains_when_a_setting_imports_it_is_refused(train, tmp_path, monkeypatch):

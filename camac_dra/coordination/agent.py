@@ -53,7 +53,7 @@ class Agent:
 
     The constructor adds the agent to ``env.agents`` and registers it with the bus. `close` undoes both
     steps. An agent belongs to one environment. If a second agent with the same ID is created on the same
-    bus for another environment, the first agent is closed. This class is not thread-safe.
+    bus for another environment, the first agent is closed. Only sending is thread-safe.
 
     The agent publishes its state on the bus at its first step, and then every
     ``coordination.sync_interval`` steps. Neighbours read the published state directly, so no messages need

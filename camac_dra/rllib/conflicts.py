@@ -9,7 +9,7 @@ import numpy as np
 from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
-from camac_dra.environment.foreign.conflicts import ClaimRules, conflict_summary
+from camac_dra.environment.foreign.conflicts import ClaimSettings, conflict_summary
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.env_runner import ArrayEnv
 from camac_dra.training.metrics import CONFLICTS
@@ -63,17 +63,14 @@ class ConflictResolution(RLlibCallback):
             env_runner.resolver_error = error
 
     def _install(self, core: Any) -> None:
-        rules = getattr(core, "rules", None)
-        if not isinstance(core, VectorEnvironment) and not isinstance(rules, ClaimRules):
+        if not isinstance(core, VectorEnvironment) and not isinstance(
+            getattr(core, "claims", None), ClaimSettings
+        ):
             raise ConfigurationError(
                 "callbacks: ConflictResolution needs to know what an action claims. With your own "
                 "environment, use a configuration with arrays, such as PPOArrays, and call its claims()"
             )
-        if self.strategy is None:
-            return
-        if isinstance(rules, ClaimRules):
-            rules.mechanism = self.strategy
-        else:
+        if self.strategy is not None:
             core.set_mechanism(self.strategy)
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:

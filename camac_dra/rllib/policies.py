@@ -127,8 +127,8 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
         team = _with_policies(team, list(team.agent_ids))
     problem = environment.problem
     section = _third_party_section(algorithm) if problem is None else problem.model_dump(exclude_unset=True)
-    if environment.rules is not None:
-        section |= {**algorithm.config.claim_settings, "mechanism": environment.rules.mechanism}
+    if environment.claims is not None:
+        section |= {**algorithm.config.claim_settings, "mechanism": environment.claims.mechanism}
     config = _make_checkpoint_config(section, first, scales=bool(connectors.scalers) or scales)
     if algorithm.config.seed is not None:  # a comparison rebuilds the starting weights from it
         config = config.with_value("training.seed", int(algorithm.config.seed))

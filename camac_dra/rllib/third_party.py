@@ -10,7 +10,7 @@ from ray.rllib.utils.numpy import flatten_inputs_to_1d_tensor
 from ray.rllib.utils.spaces.space_utils import get_base_struct_from_space
 
 from camac_dra.environment.foreign import ForeignFactory, ThirdPartyEnvironment
-from camac_dra.environment.foreign.conflicts import ClaimRules
+from camac_dra.environment.foreign.conflicts import ClaimSettings
 from camac_dra.environment.foreign.env_context import CONFIG, is_multi_agent_class
 from camac_dra.environment.foreign.neighbours import check_can_hear, communication_graph
 from camac_dra.environment.foreign.spaces import CommonSpaces, without_mask
@@ -59,8 +59,8 @@ def script_problem(settings: Mapping[str, Any]) -> EnvironmentConfig:
 
 def vector_environment(config: Any, num_envs: int, seed: int) -> ThirdPartyEnvironment | TrainingView:
     """Return the instances of a configuration's ``MultiAgentEnv``, with neighbours if it has a topology."""
-    rules = ClaimRules.of(script_problem(config.claim_settings)) if config.claim_settings else None
-    factory = replace(factory_of(config), rules=rules)
+    claims = ClaimSettings.of(script_problem(config.claim_settings)) if config.claim_settings else None
+    factory = replace(factory_of(config), claims=claims)
     if not (settings := config.topology_settings):
         return factory(num_envs, seed)
     problem = script_problem(settings)

@@ -16,7 +16,7 @@ from gymnasium.wrappers import OrderEnforcing
 
 from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.foreign import ForeignVectorEnvironment
-from camac_dra.environment.foreign.conflicts import ClaimRules
+from camac_dra.environment.foreign.conflicts import ClaimSettings
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.agent_spaces import AgentSpaces
@@ -37,7 +37,7 @@ class TrainedEnvironment:
     team: PolicyMapping  # with one shared policy
     own_ids: Sequence[Hashable]  # the agents' ids as the environment gives them
     problem: EnvironmentConfig | None  # with its conflict resolution; None for a third-party environment
-    rules: ClaimRules | None = None  # a third-party environment's conflict resolution
+    claims: ClaimSettings | None = None  # a third-party environment's conflict resolution
 
 
 def inspect_environment(runner: Any) -> TrainedEnvironment:
@@ -62,7 +62,7 @@ def inspect_environment(runner: Any) -> TrainedEnvironment:
             f"vectorized method, and names from register_env, got {runner.config.env!r}. Instead, {USE_RLLIB}"
         )
     core = runner.env.core if arrays else _as_third_party(env)
-    return TrainedEnvironment(PolicyMapping.of(core), core.spaces.names, None, core.rules)
+    return TrainedEnvironment(PolicyMapping.of(core), core.spaces.names, None, core.claims)
 
 
 def _as_third_party(env: Any) -> ForeignVectorEnvironment:

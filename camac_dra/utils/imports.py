@@ -73,11 +73,16 @@ def portable_path(code: Callable[..., Any]) -> str:
     if is_at_path(code, path):
         return ScriptPath.of(path, code) if path.startswith(SCRIPT) else path
     name = re.sub(r"\W", "", getattr(getattr(code, "func", code), "__name__", type(code).__name__))
-    return ScriptPath.of(_assigned_path(code) or f"{SCRIPT}_local.{name}", code)  # not a namesake's path
+    return ScriptPath.of(
+        _assigned_path(code) or f"{SCRIPT}_local.{name}", code
+    )  # which nothing importable has
 
 
 def _assigned_path(code: Callable[..., Any]) -> str | None:
-    """Return where a module has stored a callable, such as a class from ``make_multi_agent``."""
+    """Return where a module stores a callable, such as a class from ``make_multi_agent``.
+
+    Ray's own modules come first, since every node has them, and the script comes last.
+    """
     paths = [  # a module comes after those that it has imported
         f"{module_name}.{name}"
         for module_name, module in list(sys.modules.items())
@@ -152,7 +157,7 @@ def exit_as_error() -> Iterator[None]:
         if hasattr(error, "ray_terminate_msg"):  # Ray's answer to SIGTERM
             raise
         raise RuntimeError(f"called sys.exit({error.code!r})").with_traceback(error.__traceback__) from None
-    except getattr(sys.modules.get("asyncio"), "CancelledError", ()) as error:  # no Exception either
+    except getattr(sys.modules.get("asyncio"), "CancelledError", ()) as error:  # a BaseException
         raise RuntimeError("raised asyncio.CancelledError").with_traceback(error.__traceback__) from None
 
 

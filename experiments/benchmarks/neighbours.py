@@ -30,7 +30,7 @@ from camac_dra.deployment.runtime.loop import Options
 from camac_dra.deployment.runtime.third_party.deployment import ThirdPartyDeployment
 from camac_dra.deployment.runtime.third_party.plant import ThirdPartyPlant
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.foreign.conflicts import Referee
+from camac_dra.environment.foreign.conflicts import Arbiter
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.third_party.foreign import load_baselines, run_baseline, run_policy
@@ -308,14 +308,14 @@ def _settling_cost(resolver: str, size: int) -> Result:
     problem = build_config({"environment": section | {"mechanism": SCALED_RESOLVERS[resolver]}}).environment
     env: Any = ForeignFactory.of(problem)(1, 0)
     env.reset()
-    referee = Referee(env.rules, env.envs[0], env.spaces)
-    referee.begin()
+    arbiter = Arbiter(env.claims, env.envs[0], env.spaces)
+    arbiter.begin()
     rng = np.random.default_rng(0)
     times = []
     for _ in range(50):
         actions = dict(zip(env.agent_ids, rng.integers(2, size=size).tolist(), strict=True))
         started = time.process_time()
-        referee.settle(env.copies[0], actions)
+        arbiter.settle(env.copies[0], actions)
         times.append(time.process_time() - started)
     return {"ms": 1e3 * float(np.median(times))}
 

@@ -101,6 +101,25 @@ def test_error_of_the_constructor_shows_its_traceback():
         deploy_agent(Unbuildable, agents_per_actor=10)
 
 
+def test_process_that_dies_while_closing_is_not_replaced(tmp_path):
+    class Dying(Numbering):
+        def __init__(self, *arguments):
+            super().__init__(*arguments)
+            (tmp_path / self.id).write_text("new")
+
+        def close(self):
+            (tmp_path / self.id).write_text("saved")
+            if self.id == "agent_1":
+                os._exit(7)
+
+    with start(Dying) as deployment:
+        deployment.step()
+        actors = [process.actor for process in deployment.fleet._processes]
+    assert [process.actor for process in deployment.fleet._processes] == actors
+    assert {file.read_text() for file in tmp_path.iterdir()} == {"saved"}
+    assert "close() did not finish for agent_1" in str(deployment.failure)
+
+
 def test_crash_in_the_constructor_is_called_a_death():
     class Crashing(Numbering):
         def __init__(self, *arguments):

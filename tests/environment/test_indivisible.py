@@ -7,7 +7,7 @@ import pytest
 
 from camac_dra.coordination import ConflictResolver
 from camac_dra.environment.allocation import STRATEGIES, allocate, get_mechanism
-from camac_dra.environment.allocation.indivisible import Contest, exceeded, total_of
+from camac_dra.environment.allocation.indivisible import Arbitration
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -38,7 +38,7 @@ def smallest_first(requests, capacity, groups):
 def losers(mechanism, claims, limits=None, weights=None, held=None, seed=0):
     claims = claims if isinstance(claims, dict) else dict(enumerate(claims))
     count = max(claims) + 1
-    contest = Contest(
+    arbitration = Arbitration(
         claims,
         defaultdict(lambda: 1.0, limits or {}),
         lambda agent: (held or {}).get(agent, {}),
@@ -46,7 +46,15 @@ def losers(mechanism, claims, limits=None, weights=None, held=None, seed=0):
         np.ones(count) if weights is None else np.array(weights, float),
         np.random.default_rng(seed),
     )
-    return set(contest.losers(mechanism))
+    return set(arbitration.losers(mechanism))
+
+
+def over_capacity(claims, limits):
+    return {
+        name
+        for name, limit in limits.items()
+        if sum(claim.get(name, 0) for claim in claims.values()) > limit + 1e-6
+    }
 
 
 def random_claim(rng, resources):
@@ -54,25 +62,28 @@ def random_claim(rng, resources):
     return {resource: float(rng.choice([0.1, 0.5, 1.0, 2.0, rng.uniform(0.01, 3)])) for resource in chosen}
 
 
-@pytest.mark.parametrize("has_fallbacks", [False, True])
+@pytest.mark.parametrize("has_yield_claims", [False, True])
 @pytest.mark.parametrize("mechanism", [*STRATEGIES, Delegating("max_min"), Delegating(), smallest_first])
-def test_no_capacity_is_exceeded_and_no_loser_would_fit(mechanism, has_fallbacks):
+def test_no_capacity_is_exceeded_and_no_loser_would_fit(mechanism, has_yield_claims):
     rng = np.random.default_rng(0)
     num_losers = 0
     for seed in range(150 if isinstance(mechanism, str) else 25):
         agents, resources = rng.integers(1, 10), rng.integers(1, 6)
         claims = {agent: random_claim(rng, resources) for agent in rng.permutation(agents).tolist()}
         held = {
-            agent: random_claim(rng, resources) for agent in claims if has_fallbacks and rng.random() < 0.4
+            agent: random_claim(rng, resources) for agent in claims if has_yield_claims and rng.random() < 0.4
         }
         limits = dict(enumerate(rng.choice([0.3, 1.0, 2.0, 4.0], resources).tolist()))
         lost = losers(mechanism, claims, limits, rng.choice([1, 2, 5], agents), held, seed)
         applied = {agent: held.get(agent, {}) if agent in lost else claim for agent, claim in claims.items()}
-        overloaded = exceeded(total_of(applied.values()), limits)
-        assert all(overloaded.isdisjoint(claims[agent]) for agent in claims.keys() - lost)
+        overloaded = over_capacity(applied, limits)
+        for agent in claims.keys() - lost:
+            kept = held.get(agent, {})
+            assert all(kept.get(name, 0) >= claims[agent].get(name, 0) for name in overloaded)
+        assert has_yield_claims or not overloaded
         for agent in lost if isinstance(mechanism, str) else ():
             instead = applied | {agent: claims[agent]}
-            assert exceeded(total_of(instead.values()), limits) & claims[agent].keys()
+            assert over_capacity(instead, limits) & claims[agent].keys()
         num_losers += len(lost)
     assert num_losers > 25
 

@@ -66,12 +66,44 @@ def test_the_built_in_problems_limits_do_not_apply():
 
 
 def test_resources_of_any_kind_are_named_by_their_text():
-    settings = {"claims": lambda env, agent, action: {7: action}, "resource_limits": {"7": 2}}
+    settings = {
+        "claims": lambda env, agent, action: {(np.int64(7), 1): action},
+        "resource_limits": {"(7, 1)": 2},
+    }
     assert sum(applied([1, 1, 1], **settings)) == 2
 
 
 def test_a_function_that_ignores_the_action_still_has_a_winner():
     assert sum(applied([1, 1, 1], claims=lambda env, agent, action: {"x": 1}, yield_action=0)) == 1
+
+
+def test_an_agent_keeps_what_all_its_actions_claim():
+    def cells(env, agent, action):  # action 1 moves into the next car's cell; the others stay
+        return {int(agent[-1]) + (action == 1): 1}
+
+    assert applied([1, 2, 0], claims=cells, mechanism="first_come", yield_action=0) == [0, 2, 0]
+
+
+def test_a_limit_on_the_command_line_brings_no_others_along():
+    config = build_config({"environment": SECTION}, {"environment.resource_limits.charger_1": 2})
+    assert config.environment.resource_limits == {"charger_1": 2}
+
+
+def test_limits_that_equal_the_built_in_ones_apply():
+    limits = build_config().environment.resource_limits
+    assert applied([1, 1, 1], claims=lambda env, agent, action: {"cpu": 300}, resource_limits=limits) == [
+        1,
+        1,
+        1,
+    ]
+
+
+@pytest.mark.parametrize(("name", "warns"), [("chrger_1", True), ("charger_2", False), ("crane", False)])
+def test_a_misspelt_limit_is_named(name, warns, caplog):
+    env = make_env(resource_limits={name: 2})
+    for _ in range(4):
+        env.step(np.ones((1, 3), int))
+    assert ("Did you mean 'charger_1'" in caplog.text) == warns
 
 
 def test_the_alias_sets_the_resolver():

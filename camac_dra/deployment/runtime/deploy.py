@@ -95,6 +95,8 @@ class Request:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
         if self.agent is not None:
             self._check_agent_options()
+        elif self.rule is None and self.checkpoint is None:
+            raise ConfigurationError("nothing would decide. Give a checkpoint, a baseline or an agent")
         if self.learn and (self.rule is not None or self.checkpoint is None):
             raise ConfigurationError(
                 f"--learn: needs trained agents from a --checkpoint. The baseline {self.rule} has nothing "
@@ -264,7 +266,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     refuse_allocation_options(name for name, is_given in given.items() if is_given)
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
-    rule = _baseline_name(request)
+    rule = request.rule
     with Session(config, request, say) as session:
         session.join_cluster()
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage, rule)
@@ -293,12 +295,6 @@ def refuse_allocation_options(given: Iterable[str]) -> None:
             raise CapabilityError(
                 f"{name}: cannot be used with environment.factory, because {_ALLOCATION_OPTIONS[name]}"
             )
-
-
-def _baseline_name(request: Request) -> str | None:
-    """Return the name of the baseline that decides, or None if agents do."""
-    has_agents = request.checkpoint is not None or request.agent is not None
-    return request.rule if has_agents else str(request.rule)
 
 
 def _learning_result(store: LearningStore) -> LearningResult:
@@ -346,8 +342,8 @@ def _load_policy(
 
     Raise `CapabilityError` if ``--learn`` was given but the trained policy cannot learn online.
     """
-    if (rule := _baseline_name(request)) is not None:
-        return make_heuristic(rule, config)
+    if request.rule is not None:
+        return make_heuristic(request.rule, config)
     if request.checkpoint is None:
         return None
     policy = load_agents(config, request, _deployed_problem(config), say)

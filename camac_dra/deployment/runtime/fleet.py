@@ -58,6 +58,7 @@ class Fleet:
         problems: counts of the errors raised by processes.
         on_answer: a callback for every answer and the index of its process, even if the answer is too late.
         on_loss: a callback for the index of every process that is lost.
+        replaces: whether a lost process is replaced.
     """
 
     def __init__(
@@ -94,6 +95,7 @@ class Fleet:
         self._specs = list(specs)
         self._learning = learning
         self._processes = [_Process() for _ in specs]
+        self.replaces = True
         self.deaths = 0
         self.recoveries: list[float] = []
         self.problems: Counter[str] = Counter()
@@ -292,8 +294,9 @@ class Fleet:
             process.lost_at = time.monotonic()
             self.deaths += 1
             self.on_loss(index)
-            self._say(f"Process {index + 1} on {self._placement.host(index)} is lost; replacing it")
-        if is_head_reachable():
+            plan = "; replacing it" * self.replaces
+            self._say(f"Process {index + 1} on {self._placement.host(index)} is lost{plan}")
+        if self.replaces and is_head_reachable():
             ray.kill(process.actor)
             self._start(index)
         else:  # `supervise` tries again

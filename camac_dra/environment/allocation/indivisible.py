@@ -20,6 +20,7 @@ from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.serving import lottery
 from camac_dra.utils.schema.resolver import Resolver
 
+BY_ARRIVAL = ("first_come", "whole")  # the mechanisms that read no weights
 _SLACK = 1.0 + 1e-9  # for rounding errors in sums
 _DECIMALS = 9  # of a granted share, so that rounding errors break no tie
 
@@ -29,13 +30,13 @@ type Load = defaultdict[Hashable, float]
 
 
 @dataclass
-class Contest:
+class Arbitration:
     """The claims of one step.
 
     Attributes:
         claims: positive amounts, for the agents that claim anything, in their order of arrival.
         capacity: of every resource.
-        fallback: returns an agent's claim after it has given way.
+        yield_claim: returns an agent's claim after it has given way.
         agent_ids: N names.
         weights: (N,) positive.
         rng: draws the lottery that breaks all ties, with chances in proportion to the weights.
@@ -43,7 +44,7 @@ class Contest:
 
     claims: Claims
     capacity: Claim
-    fallback: Callable[[int], Claim]
+    yield_claim: Callable[[int], Claim]
     agent_ids: Sequence[str]
     weights: np.ndarray
     rng: np.random.Generator
@@ -51,14 +52,14 @@ class Contest:
     def losers(self, mechanism: str | Callable[..., Any]) -> Collection[int]:
         """Return the agents that give way under a result of `load_mechanism`.
 
-        The others exceed no capacity, and leave room for the losers' fallback claims. No loser's claim fits
-        what is left, unless a user's resolver keeps capacity back or refuses that agent.
+        A capacity is exceeded only where giving way would not help, because the yield claims are as large.
+        No loser's claim fits what is left, unless a user's resolver keeps capacity back or refuses the agent.
 
         Raises:
             ConfigurationError: a user's resolver fails, or returns invalid grants.
         """
         if isinstance(mechanism, str):
-            return _Admission(self.claims, self.capacity, self.fallback).losers(self._line_of(mechanism))
+            return _Admission(self.claims, self.capacity, self.yield_claim).losers(self._order_for(mechanism))
         grants = self._grants(mechanism, self.claims)
         shares = {agent: _least_share(grants[agent], claim) for agent, claim in self.claims.items()}
 
@@ -67,13 +68,14 @@ class Contest:
             alone = {agent: self.claims[agent]}
             return bool(shares[agent] or _least_share(self._grants(mechanism, alone)[agent], alone[agent]))
 
-        line = self._line(lambda agent: -shares[agent])
-        return _Admission(
-            self.claims, self.capacity, self.fallback, total_of(grants.values()), is_allowed
-        ).losers(line)
+        granted = total_of(grants.values())
+        admission = _Admission(self.claims, self.capacity, self.yield_claim, granted, is_allowed)
+        return admission.losers(self._order(lambda agent: -shares[agent]))
 
-    def _line_of(self, strategy: str) -> list[int]:
+    def _order_for(self, strategy: str) -> list[int]:
         """Return the agents in the order in which a built-in mechanism would meet their claims in full."""
+        if strategy in BY_ARRIVAL:
+            return list(self.claims)
         weights = self.weights
         load = total_of(self.claims.values())
         counted = load if strategy == "drf" else exceeded(load, self.capacity)
@@ -83,20 +85,18 @@ class Contest:
             return max((claim[name] / self.capacity[name] for name in claim if name in counted), default=0.0)
 
         match strategy:
-            case "first_come" | "whole":
-                return list(self.claims)
             case "priority":
-                return self._line(lambda agent: -weights[agent])
+                return self._order(lambda agent: -weights[agent])
             case "highest_bid":
-                return self._line(lambda agent: -size(agent))
+                return self._order(lambda agent: -size(agent))
             case "equal" | "max_min" | "drf":
-                return self._line(size)
+                return self._order(size)
             case "weighted_max_min" | "proportional_fair":
-                return self._line(lambda agent: size(agent) / weights[agent])
+                return self._order(lambda agent: size(agent) / weights[agent])
         assert strategy in ("proportional", "weighted_random")
-        return self._line(lambda agent: 0.0)
+        return self._order(lambda agent: 0.0)
 
-    def _line(self, rank: Callable[[int], float]) -> list[int]:
+    def _order(self, rank: Callable[[int], float]) -> list[int]:
         """Return the agents by ascending rank."""
         tickets = lottery(self.rng, self.weights.shape, self.weights).tolist()
         return sorted(self.claims, key=lambda agent: (rank(agent), tickets[agent]))
@@ -122,19 +122,20 @@ class Contest:
 
     def _grants_of_resolver(self, resolver: Resolver, claims: Claims) -> Claims:
         claimants = _claimants(claims, claims)
+        names = {resource: resource_name(resource) for resource in claimants}
         conflicts = [
-            (self.agent_ids[agent], str(resource), claims[agent][resource], float(self.weights[agent]))
+            (self.agent_ids[agent], names[resource], claims[agent][resource], float(self.weights[agent]))
             for resource, agents in claimants.items()
             for agent in agents
         ]
-        capacity = {str(resource): self.capacity[resource] for resource in claimants}
+        capacity = {name: self.capacity[resource] for resource, name in names.items()}
         grants: dict[int, dict[Hashable, float]] = {agent: {} for agent in claims}
         call = f"{type(resolver).__qualname__}.resolve(conflicts)"
         with resolver_errors(call), resolver._with_capacity(capacity, self.rng):
             granted = resolver.resolve_all(conflicts)
             for resource, agents in claimants.items():
                 amounts = amounts_of(
-                    [self.agent_ids[agent] for agent in agents], granted.get(str(resource), {})
+                    [self.agent_ids[agent] for agent in agents], granted.get(names[resource], {})
                 )
                 for agent, amount in zip(agents, amounts, strict=True):
                     if not 0.0 <= amount < math.inf:
@@ -149,15 +150,15 @@ class _Admission:
 
     claims: Claims
     capacity: Claim
-    fallback: Callable[[int], Claim]
+    yield_claim: Callable[[int], Claim]
     grants: Claim | None = None
     is_allowed: Callable[[int], bool] = lambda agent: True
     _won: Load = field(default_factory=lambda: defaultdict(float))  # by the agents that go ahead
-    _held: Load = field(default_factory=lambda: defaultdict(float))  # by the losers' fallback claims
+    _held: Load = field(default_factory=lambda: defaultdict(float))  # by the losers' yield claims
 
     def losers(self, line: list[int]) -> Collection[int]:
         """Serve the agents in ``line``, and return those that give way."""
-        held = {agent: self.fallback(agent) for agent in line if not self._admit(agent)}
+        held = {agent: self.yield_claim(agent) for agent in line if not self._admit(agent)}
         if any(held.values()):
             claimants = _claimants(line, self.claims)
             self._displace(held, claimants)
@@ -178,16 +179,20 @@ class _Admission:
 
     def _displace(self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]]) -> None:
         """Make room for the losers' ``held`` claims. The last winners in line become losers too."""
-        rivals = {resource: reversed(agents) for resource, agents in claimants.items()}
+        untried = defaultdict(list, {resource: list(agents) for resource, agents in claimants.items()})
         pending = list(held.values())
         for claim in pending:
             _add(self._held, claim)
             for resource in claim:
-                winners = (agent for agent in rivals.get(resource, ()) if agent not in held)
-                while not self._fits(resource) and (winner := next(winners, None)) is not None:
-                    _add(self._won, self.claims[winner], -1.0)
-                    held[winner] = self.fallback(winner)
-                    pending.append(held[winner])
+                while untried[resource] and not self._fits(resource):
+                    agent = untried[resource].pop()
+                    if agent not in held and self._would_free(agent, resource):
+                        _add(self._won, self.claims[agent], -1.0)
+                        held[agent] = self.yield_claim(agent)
+                        pending.append(held[agent])
+
+    def _would_free(self, agent: int, resource: Hashable) -> bool:
+        return self.yield_claim(agent).get(resource, 0.0) < self.claims[agent][resource]
 
     def _readmit(
         self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]], line: deque[int]
@@ -201,6 +206,17 @@ class _Admission:
                 line.extend(other for resource in held.pop(agent) for other in claimants[resource])
             else:
                 _add(self._held, held[agent])
+
+
+def resource_name(resource: Hashable) -> str:
+    """Return the text by which settings and resolvers know a resource; NumPy's numbers print as Python's."""
+    return str(_without_numpy(resource))
+
+
+def _without_numpy(value: Hashable) -> Hashable:
+    if type(value) is tuple:
+        return tuple(map(_without_numpy, value))
+    return value.item() if isinstance(value, np.generic) else value
 
 
 def total_of(claims: Iterable[Claim]) -> Claim:

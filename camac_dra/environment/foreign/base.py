@@ -13,7 +13,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign.action_parts import MixedSpace
 from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
-from camac_dra.environment.foreign.conflicts import ClaimRules
+from camac_dra.environment.foreign.conflicts import ClaimSettings
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
@@ -41,7 +41,7 @@ class ThirdPartyEnvironment(ABC):
         discounts_own_moves: whether rewards are discounted once per action of their agent, not per step.
         state_size: the length S of the global state in `states`; 0 if states are not read.
         process_bytes: the private memory of an instance's own process; 0 if it has none.
-        rules: settle the conflicts between actions; None if those claim no resources.
+        claims: settle the conflicts between actions; None if those claim no resources.
     """
 
     shows_rows = False
@@ -49,7 +49,7 @@ class ThirdPartyEnvironment(ABC):
     discounts_own_moves = False
     state_size = 0
     process_bytes = 0
-    rules: ClaimRules | None = None
+    claims: ClaimSettings | None = None
 
     def __init__(self, common: CommonSpaces, num_envs: int, metrics: Mapping[str, str] | None = None) -> None:
         self.num_envs = num_envs

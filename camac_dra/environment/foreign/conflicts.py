@@ -4,14 +4,22 @@ Axes: N agents.
 """
 
 import math
+import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
-from functools import cache, cached_property, partial
+from functools import cache, partial
 from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation.indivisible import Claim, Contest, exceeded, total_of
+from camac_dra.environment.allocation.indivisible import (
+    BY_ARRIVAL,
+    Arbitration,
+    Claim,
+    exceeded,
+    resource_name,
+    total_of,
+)
 from camac_dra.environment.allocation.interface import load_mechanism
 from camac_dra.environment.foreign.actions import fit_action, is_allowed, lowest_allowed_action, plain_action
 from camac_dra.environment.foreign.checked import CheckedEnvironment
@@ -19,7 +27,8 @@ from camac_dra.environment.foreign.spaces import CommonSpaces
 from camac_dra.environment.foreign.values import describe_value
 from camac_dra.environment.rewards.metrics import jain_index
 from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.errors import ActionError, ConfigurationError
+from camac_dra.utils.config.validation import warn_once
+from camac_dra.utils.errors import ActionError, ConfigurationError, did_you_mean
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.upload.user_code import error_location
 
@@ -29,8 +38,8 @@ _NAMED_AGENTS = 3
 _LOTTERY_STREAM = 2  # decouples the lottery from an environment with the same seed
 
 
-@dataclass
-class ClaimRules:
+@dataclass(frozen=True)
+class ClaimSettings:
     """The settings of ``environment`` by which conflicts are settled, under the same names."""
 
     claims: str
@@ -40,51 +49,70 @@ class ClaimRules:
     yield_action: Any = None
 
     @classmethod
-    def of(cls, config: EnvironmentConfig) -> ClaimRules | None:
-        """Return the rules of a configuration, or None if it has no ``claims``."""
+    def of(cls, config: EnvironmentConfig) -> ClaimSettings | None:
+        """Return those of a configuration, or None if it has no ``claims``."""
         if config.claims is None:
             return None
-        return cls(config.claims, config.mechanism, config.claim_limits, config.weights, config.yield_action)
+        return cls(
+            config.claims, config.mechanism, config.resource_limits, config.weights, config.yield_action
+        )
 
 
 class _Capacities(dict[Hashable, float]):
-    """The limits by name. A resource that is no string is named by its text, and the default is 1."""
+    """The capacity of each resource that an episode has claimed so far."""
+
+    def __init__(self, limits: Mapping[str, float]) -> None:
+        super().__init__()
+        self._limits = limits
 
     def __missing__(self, resource: Hashable) -> float:
-        return self.get(str(resource), 1.0) if self else 1.0
+        self[resource] = self._limits.get(resource_name(resource), 1.0) if self._limits else 1.0
+        return self[resource]
+
+    def warn_of_typos(self) -> None:
+        """Name a limit that resembles the claimed resources, but not only by another number."""
+        claimed = {
+            re.sub(r"\d+", "", name): name for name in map(resource_name, self if self._limits else ())
+        }
+        for name in self._limits:
+            if re.sub(r"\d+", "", name) not in claimed and (
+                hint := did_you_mean(name, list(claimed.values()))
+            ):
+                warn_once(f"environment.resource_limits: no action of an episode has claimed {name!r}.{hint}")
 
 
-class Referee:
+class Arbiter:
     """Replaces the actions that give way in one instance of a simulator, and counts its conflicts.
 
     The lottery follows from the episode's seed and step, so a replay or a deployment repeats it.
     """
 
-    def __init__(self, rules: ClaimRules, simulator: Any, spaces: CommonSpaces) -> None:
+    def __init__(self, settings: ClaimSettings, simulator: Any, spaces: CommonSpaces) -> None:
         """Import the user's code, which gets the ``simulator`` as the factory returned it.
 
         Raises:
             ConfigurationError: a path cannot be imported, or a setting does not fit the agents.
         """
-        self._rules = rules
-        self._claims = partial(import_callable(rules.claims, "environment.claims"), simulator)
-        self._capacity = _Capacities(rules.resource_limits)
+        self._mechanism = load_mechanism(settings.mechanism)
+        if settings.weights and self._mechanism in BY_ARRIVAL:
+            raise ConfigurationError(
+                f"environment.weights: have no effect with the mechanism {self._mechanism!r}. Use priority"
+            )
+        self._claims = partial(import_callable(settings.claims, "environment.claims"), simulator)
+        self._limits = settings.resource_limits
         self._spaces = spaces
         self._ids = list(map(str, spaces.names))
         self._index = {name: index for index, name in enumerate(spaces.names)}
-        self._weights = _weights(rules.weights, self._ids)
-        self._yield_action = rules.yield_action
+        self._weights = _weights(settings.weights, self._ids)
+        self._yield_action = settings.yield_action
         for name, space in zip(spaces.names, spaces.own_actions, strict=True):
             if self._yield_action is not None:
                 _fit_yield_action(name, space, self._yield_action)
-
-    @cached_property
-    def _mechanism(self) -> str | Callable[..., Any]:
-        """The resolver. RLlib's callback may replace it in the rules until the first step."""
-        return load_mechanism(self._rules.mechanism)
+        self.begin()
 
     def begin(self) -> None:
         """Start the counts of an episode."""
+        self._capacity = _Capacities(self._limits)
         self._claimed = [0] * len(self._ids)  # actions of each agent that claimed anything
         self._gave_way = [0] * len(self._ids)
         self._resources = self._conflicts = 0  # claimed and oversubscribed, in each step
@@ -114,27 +142,26 @@ class Referee:
         self._conflicts += len(conflicts)
         if not claims or (not conflicts and isinstance(self._mechanism, str)):  # a user's may refuse any
             return {}
-        replacements = {}
 
         @cache
-        def fallback(agent: int) -> Claim:
+        def yielding(agent: int) -> tuple[Any, Claim]:
+            """Return an agent's yield action, or None if it has chosen that one, and the action's claim."""
             action = self._yield_action_of(agent, env.masks)
             if plain_action(action) == plain_action(actions[names[agent]]):
-                return claims[agent]
-            replacements[agent] = action
-            claim = self._read_claim(names[agent], action)
-            return {} if claim == claims[agent] else claim  # the user's function ignores the action
+                return None, claims[agent]
+            return action, self._read_claim(names[agent], action)
 
         rng = np.random.default_rng([env.seed or 0, env.steps, _LOTTERY_STREAM])
-        losers = Contest(claims, self._capacity, fallback, self._ids, self._weights, rng).losers(
-            self._mechanism
+        step = Arbitration(
+            claims, self._capacity, lambda agent: yielding(agent)[1], self._ids, self._weights, rng
         )
+        losers = {agent: yielding(agent) for agent in step.losers(self._mechanism)}
         if self._yield_action is None:
-            self._check_default_actions({agent: fallback(agent) for agent in losers})
-        gave_way = [agent for agent in losers if agent in replacements]
-        for agent in gave_way:
+            self._check_default_actions(claims | {agent: claim for agent, (_, claim) in losers.items()})
+        replacements = {agent: action for agent, (action, _) in losers.items() if action is not None}
+        for agent in replacements:
             self._gave_way[agent] += 1
-        return {agent: replacements[agent] for agent in gave_way}
+        return replacements
 
     def _read_claim(self, name: Hashable, action: Any) -> Claim:
         """Return the positive amounts that an agent's action claims."""
@@ -169,7 +196,7 @@ class Referee:
         return action
 
     def _check_default_actions(self, claims: Mapping[int, Claim]) -> None:
-        """Refuse default actions whose own ``claims`` conflict, since those are no way of giving way."""
+        """Raise `ConfigurationError` if the settled ``claims`` still exceed a capacity."""
         for resource in exceeded(total_of(claims.values()), self._capacity):
             agents = [self._ids[agent] for agent, claim in claims.items() if resource in claim]
             raise ConfigurationError(
@@ -178,7 +205,8 @@ class Referee:
             )
 
     def metrics(self) -> dict[str, float]:
-        """Return the `CONFLICT_METRICS` of the episode so far; docs/conflicts.md defines them."""
+        """Return the `CONFLICT_METRICS` of an episode that has ended; docs/conflicts.md defines them."""
+        self._capacity.warn_of_typos()
         claimed, gave_way = np.array([self._claimed, self._gave_way])
         shares = gave_way / claimed.clip(min=1)
         return {
@@ -190,7 +218,7 @@ class Referee:
 
 
 def conflict_metrics(metrics: Mapping[str, float]) -> dict[str, float]:
-    """Return those of an episode's ``metrics`` that come from `Referee.metrics`."""
+    """Return those of an episode's ``metrics`` that come from `Arbiter.metrics`."""
     return {key: value for key, value in metrics.items() if key.partition("/")[0] in CONFLICT_METRICS}
 
 

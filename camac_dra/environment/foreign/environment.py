@@ -5,6 +5,7 @@ Axes: B parallel environments, N agents.
 
 import json
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -105,7 +106,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         super().__init__(first.spaces, num_envs, metrics)
         self._names = first.spaces.names
         self._index = {name: index for index, name in enumerate(self._names)}
-        self.rules = factory.recipe.rules
+        self.claims = factory.recipe.claims
         self.shows_rows = first.shows_rows
         self.turn_based = first.turn_based
         self.discounts_own_moves = first.discounts_own_moves
@@ -200,6 +201,13 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     def _of_present(self, copy: AnyInstance, actions: Sequence[Any]) -> dict[Hashable, Any]:
         """Return the actions of an instance's present agents by name, given those of all agents."""
         return {name: actions[self._index[name]] for name in copy.present}
+
+    def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
+        """Switch to another conflict resolver between episodes. The actions must have claims."""
+        assert self.claims is not None
+        self.claims = self._pool.recipe.claims = replace(self.claims, mechanism=mechanism)
+        for copy in self.copies:
+            copy.call("set_claims", self.claims)
 
     def defer_resets(self) -> None:
         """Leave finished instances in their final state until `restart`."""
@@ -461,7 +469,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
             "steps": float(self.copies[env_index].steps),
             "cut_off": float(self.copies[env_index].is_cut_off),
             **self.info_metrics.finish(env_index),
-            **({} if self.rules is None else self.copies[env_index].call("conflict_metrics")),
+            **({} if self.claims is None else self.copies[env_index].call("conflict_metrics")),
         }
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:

@@ -14,7 +14,7 @@ from packaging.requirements import Requirement
 
 from camac_dra.environment.foreign.base import ThirdPartyEnvironment
 from camac_dra.environment.foreign.checked import SETTING
-from camac_dra.environment.foreign.conflicts import ClaimRules
+from camac_dra.environment.foreign.conflicts import ClaimSettings
 from camac_dra.environment.foreign.env_context import (
     CONFIG,
     Placement,
@@ -86,7 +86,7 @@ class ForeignFactory:
     topology: str | None = None  # `SIMULATOR` or a function's dotted path, if neighbours are to be read
     max_neighbors: int | None = None
     agent_order: Sequence[str] = ()  # see `Recipe`
-    rules: ClaimRules | None = None
+    claims: ClaimSettings | None = None
 
     @classmethod
     def of(cls, config: EnvironmentConfig) -> ForeignFactory:
@@ -109,7 +109,7 @@ class ForeignFactory:
             topology=config.topology if config.has_moving_neighbours else None,
             max_neighbors=config.max_neighbors,
             agent_order=tuple(config.agent_names or ()),
-            rules=ClaimRules.of(config),
+            claims=ClaimSettings.of(config),
         )
 
     def __call__(
@@ -147,7 +147,7 @@ class ForeignFactory:
                 )
             if self.topology is not None:
                 raise ConfigurationError("environment.topology must be a fixed graph in a batched simulator")
-            if self.rules is not None:
+            if self.claims is not None:
                 raise ConfigurationError("environment.claims must be null in a batched simulator")
             from camac_dra.environment.foreign.vmas import VmasVectorEnvironment  # loads torch
 
@@ -183,7 +183,7 @@ class ForeignFactory:
         if (path := self.topology) is not None:
             function = None if path == SIMULATOR else import_callable(path, "environment.topology")
             recipe.neighbours = NeighbourSource(function, self.max_neighbors)
-        recipe.rules = self.rules
+        recipe.claims = self.claims
         recipe.has_reserved_indices = placements[0].vector_index in RESERVED and self.takes_indices
         return InstancePool(recipe, self.process_timeout, capacity)
 
@@ -206,7 +206,9 @@ class ForeignFactory:
     def key(self) -> Hashable:
         """A hashable identity, under which facts about the environment can be cached."""
         source = self.path if re.fullmatch(GYMNASIUM_ID, self.path) else self._load()
-        agents = self.topology, self.max_neighbors, self.agent_order, repr(self.rules)
+        paths = self.topology, self.claims and self.claims.claims
+        functions = tuple(getattr(path, "target", None) for path in paths)  # a notebook reuses their names
+        agents = self.topology, self.max_neighbors, self.agent_order, repr(self.claims), functions
         return source, repr(plain(self.options)), self.max_episode_length, self.process_timeout, agents
 
     @property

@@ -18,7 +18,7 @@ from camac_dra.environment.foreign.checked import (
     close_environment,
     possible_agents,
 )
-from camac_dra.environment.foreign.conflicts import ClaimRules, Referee
+from camac_dra.environment.foreign.conflicts import Arbiter, ClaimSettings
 from camac_dra.environment.foreign.conversions import TurnBasedGame, as_parallel
 from camac_dra.environment.foreign.gymnasium_envs import OLD_GYM, DictEnvironment
 from camac_dra.environment.foreign.named_neighbours import NeighbourSource
@@ -45,7 +45,7 @@ class Recipe:
         generators: those that all instances in this process share, once one exists.
         has_reserved_indices: whether the instances can read a ``vector_index`` from `RESERVED`.
         neighbours: the source of the agents' neighbours in each step, if they move.
-        rules: settle the conflicts between the agents' actions, if those claim resources.
+        claims: settle the conflicts between the agents' actions, if those claim resources.
         agent_order: the ids in the order of a stored run, which replaces that of ``possible_agents``.
     """
 
@@ -57,7 +57,7 @@ class Recipe:
     generators: list[Any] | None = field(default=None, repr=False)
     has_reserved_indices: bool = False
     neighbours: NeighbourSource | None = None
-    rules: ClaimRules | None = None
+    claims: ClaimSettings | None = None
     agent_order: Sequence[str] = ()
 
     def randomness(self, seed: int | None, step: int) -> AbstractContextManager[None]:
@@ -104,7 +104,8 @@ class Instance(CheckedEnvironment):
             super().__init__(env, self.spaces, recipe.max_steps, recipe.neighbours)
             for _ in range(earlier_resets):
                 super().reset(seed or 0)
-        self._referee = None if recipe.rules is None else Referee(recipe.rules, simulator, self.spaces)
+        self._simulator = simulator
+        self.set_claims(recipe.claims)
         self.yielded: Mapping[int, Any] = {}
         env_class = type(getattr(env, "unwrapped", env))
         Instance._classes.add(env_class)
@@ -115,6 +116,10 @@ class Instance(CheckedEnvironment):
         self.discounts_own_moves = isinstance(env, TurnBasedGame | DictEnvironment)
         Instance._open.add(self)
         self._count_event()
+
+    def set_claims(self, claims: ClaimSettings | None) -> None:
+        """Settle conflicts by these settings from now on, or raise `ConfigurationError`."""
+        self._arbiter = None if claims is None else Arbiter(claims, self._simulator, self.spaces)
 
     def call(self, method: str, *arguments: Any) -> Any:
         """Return the result of one of this class's methods."""
@@ -130,8 +135,8 @@ class Instance(CheckedEnvironment):
 
     def reset(self, seed: int) -> None:
         """Start an episode."""
-        if self._referee is not None:
-            self._referee.begin()
+        if self._arbiter is not None:
+            self._arbiter.begin()
         try:
             with self._recipe.randomness(seed, 0):
                 super().reset(seed)
@@ -142,8 +147,8 @@ class Instance(CheckedEnvironment):
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
         """Advance by one step with actions in the agents' own spaces, after settling their conflicts."""
-        if self._referee is not None:
-            self.yielded = self._referee.settle(self, actions)
+        if self._arbiter is not None:
+            self.yielded = self._arbiter.settle(self, actions)
             actions = actions | {self.spaces.names[agent]: action for agent, action in self.yielded.items()}
         try:
             if not self._recipe.isolated:  # even an empty context is measurable in a fast simulator
@@ -157,8 +162,8 @@ class Instance(CheckedEnvironment):
             self._events_seen = Instance._events
 
     def conflict_metrics(self) -> dict[str, float]:
-        """Return `Referee.metrics`, or nothing without claims."""
-        return {} if self._referee is None else self._referee.metrics()
+        """Return `Arbiter.metrics`, or nothing without claims."""
+        return {} if self._arbiter is None else self._arbiter.metrics()
 
     def view(self) -> tuple[Any, Mapping[Hashable, Any], Mapping[Hashable, Any]]:
         """Return the environment with copies of its latest observations and infos by agent."""

@@ -48,6 +48,7 @@ from camac_dra.utils.schema.scenarios import dynamics_section
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
 COMMAND_LINE = "command line"
+_CLAIMS, _LIMITS = "environment.claims", "environment.resource_limits"
 # Mappings of options, and the setting that names the code that takes them.
 _OPTIONS = {options: code for code, paths in CODE_SETTINGS.items() for options in paths} | {
     f"environment.dynamics.{name}": "environment.dynamics.kind"
@@ -297,6 +298,13 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result: dict[str, Any] = plain_settings(data)
+    has_claims = overrides.get(_CLAIMS) or _raw_value(result, _CLAIMS)
+    if (
+        has_claims
+        and not _raw_value(result, _LIMITS)
+        and any(path.startswith(f"{_LIMITS}.") for path in overrides)
+    ):
+        _set_path(result, _LIMITS, {})  # the default mapping is the built-in problem's
     for path, value in overrides.items():
         code, old = _OPTIONS.get(path), _raw_value(result, path)
         has_same_code = code and overrides.get(code) in (None, _raw_value(data, code))

@@ -76,9 +76,8 @@ class CoordinationConfig(Section):
     )
 
 
-HAS_AGENTS = ContextVar(
-    "has_agents", default=False
-)  # a user's agents read the topology, whatever the network
+# Whether a configuration is validated for a user's agents, which read the topology whatever the network.
+HAS_AGENTS = ContextVar("has_agents", default=False)
 DEFERRAL_PRICE = 1.3  # the default with a protocol
 POPULATION = 32  # the default for evolution
 RLLIB_TYPES = {"DQN": "dqn", "SAC": "sac"}  # model.type with these algorithms of RLlib

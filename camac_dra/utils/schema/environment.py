@@ -287,6 +287,8 @@ class EnvironmentConfig(ForeignProblem):
         defaults = self.dynamics.scenario_defaults() if self.factory is None else {}
         if self.agent_names is not None:
             defaults["num_agents"] = len(self.agent_names)
+        if self.claims is not None:
+            defaults["resource_limits"] = {}
         if self.patience is not None:
             defaults["backlog_limit"] = None
         if (topology := self.topology_options.implied_topology) is not None:

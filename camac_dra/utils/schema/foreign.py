@@ -32,7 +32,6 @@ CHANNEL_SETTINGS = ("message_loss", "message_delay")
 NEIGHBOUR_SETTINGS = ("observation_type", *GRAPH_SETTINGS, *CHANNEL_SETTINGS)
 RESOLVER_SETTINGS = ("mechanism", "resource_limits", "weights")  # these apply too with ``claims``
 GYMNASIUM_ID = r"([\w.]+:)?([\w-]+/)?[\w.-]+-v\d+"  # module:namespace/name-v0
-_BY_ARRIVAL = ("first_come", "whole")
 INFO = "info/"  # precedes the keys of ``metrics`` among an episode's built-in metrics
 
 
@@ -152,17 +151,9 @@ class ForeignProblem(Section):
             return data
         names = [*ALL_FOREIGN, *(NEIGHBOUR_SETTINGS if self.observes_neighbours else ())]
         if self.claims is not None:
-            names += [name for name in RESOLVER_SETTINGS if name == "mechanism" or not self._is_default(name)]
+            names += [name for name in RESOLVER_SETTINGS if data.get(name)]
         idle = [name for name in CHANNEL_SETTINGS if not data.get(name)]  # so stored runs keep their names
         return {name: data[name] for name in names if name in data and name not in idle}
-
-    def _is_default(self, name: str) -> bool:
-        return bool(self.value_at(name) == self.default_at(name))
-
-    @property
-    def claim_limits(self) -> dict[str, float]:
-        """The capacities other than 1 under ``claims``. The built-in problem's default names none."""
-        return {} if self._is_default("resource_limits") else self.value_at("resource_limits")
 
     @property
     def observes_neighbours(self) -> bool:
@@ -203,8 +194,6 @@ class ForeignProblem(Section):
                 )
         if self.has_moving_neighbours and self.value_at("topology_options.edges"):
             yield "topology_options.edges", "must be empty, because the simulator names the neighbours"
-        if self.claims is not None and self.value_at("weights") and self.value_at("mechanism") in _BY_ARRIVAL:
-            yield "weights", "have no effect with a mechanism that serves in order of arrival. Use priority"
         if self.factory is not None and self.score_metric not in (None, *self.metrics):
             yield (
                 "score_metric",

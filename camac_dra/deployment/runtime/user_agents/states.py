@@ -39,8 +39,7 @@ class StateExchange:
 
     def put(self, agent_id: str, state: State) -> None:
         """Keep an agent's state for `publish`."""
-        if isinstance(state[STATE], np.ndarray):
-            state[STATE].flags.writeable = False  # all its readers in a process share it
+        _freeze(state[STATE])  # all its readers in a process share it
         self._new[agent_id] = dict(state)
 
     def publish(self) -> bool:
@@ -78,3 +77,12 @@ class StateExchange:
             published_in, value = latest
             is_too_new = published_in >= self._briefing.decision
             self._states[process] = value["before"] if is_too_new else value["now"]
+
+
+def _freeze(value: Any) -> None:
+    """Make the arrays in an observation read-only."""
+    if isinstance(value, np.ndarray):
+        value.flags.writeable = False
+    elif isinstance(value, Mapping | tuple | list):
+        for part in value.values() if isinstance(value, Mapping) else value:
+            _freeze(part)

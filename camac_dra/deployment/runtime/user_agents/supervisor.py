@@ -61,6 +61,7 @@ class Supervisor:
 
     def close_agents(self, timeout: float) -> None:
         """Close the agents of the living processes, one per process at a time; fail for those left open."""
+        self._fleet.replaces = False  # a constructor could overwrite what its predecessor has just saved
         left = {n: list(names) for n, names in enumerate(self._names) if n not in self._fleet.dead}
         while left:
             answers = self._fleet.call("close_next", left, 2 * close_seconds(timeout))
