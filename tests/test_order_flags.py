@@ -8,10 +8,13 @@ from pathlib import Path
 import pytest
 
 from camac_dra.cli.data import with_data
+from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
 from camac_dra.run import main
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import TraceError
 
 DATA = ["--config", "job_shop", "--data", "orders.csv", "--columns", "order=Part,time=Span, net"]
 
@@ -46,7 +49,9 @@ def assert_notes_are_shown_once(capsys):
     screen = " ".join("".join(capsys.readouterr()).split())
     (report,) = Path().rglob("report.html")
     for text, heading in ((screen, "<b>[/x]"), (report.read_text(), "&lt;b&gt;[/x]")):
-        assert [text.count(phrase) for phrase in ("Read 2 orders", "This scenario ignores", heading)] == [
+        assert [
+            text.count(phrase) for phrase in ("Read 2 orders", "This scenario reads no due dates", heading)
+        ] == [
             1,
             1,
             1,
@@ -94,7 +99,7 @@ def test_invalid_and_needless_flags_are_refused(words, message, capsys):
     assert re.search(message, capsys.readouterr().err)
 
 
-def test_new_data_do_not_inherit_the_stored_flags(caplog):
+def test_new_data_do_not_inherit_the_stored_flags():
     Path("dated.csv").write_text("order,machine,hours,release\nA,saw,5,2024-03-02\n")
     stored = with_data(config_of(DatedShop), "dated.csv", {}, {"now": "2024-03-01"}, trains=True)
     for path, release in ((None, 24), ("dated.csv", 0)):
@@ -102,7 +107,29 @@ def test_new_data_do_not_inherit_the_stored_flags(caplog):
         training, test = map(DatedShop.options_of, (problem, problem.held_out()))
         assert (training.read()[0].release[0], test.read()[0].release[0]) == (24, release)
         assert (training.sigma, test.sigma) == (0.0, 0.5)
-    assert "without the stored --now 2024-03-01" in caplog.text
+
+
+def test_stored_columns_that_would_change_new_data_must_be_given_again():
+    Path("two.csv").write_text("order,machine,time,Span\nA,saw,5,7\n")
+    flags = {"columns": {"time": "Span"}}
+    stored = with_data(build_config("job_shop"), "two.csv", {}, flags, trains=True)
+    with pytest.raises(TraceError, match="trained with --columns time=Span"):
+        with_data(stored, "two.csv", {}, trains=False, is_stored=True)
+    for path, given, time in (("two.csv", flags, 7), ("plain.csv", {}, 5)):
+        problem = with_data(stored, path, {}, given, trains=False, is_stored=True).environment
+        assert JobShop.options_of(problem.held_out()).read()[0].time.tolist() == [time]
+
+
+@pytest.mark.parametrize("scenario", ["job_shop", "manufacturing", "order_book"])
+def test_only_a_stored_run_opens_with_a_doubtful_table(scenario):
+    Path("lots.csv").write_text("order,machine,time,Lots of pieces\nA,machine_0,5,7\n")
+    with pytest.raises(TraceError, match="'Lots of pieces' may be a number of pieces"):
+        with_data(build_config(scenario), "lots.csv", {}, trains=False, is_stored=True)
+    config = build_config(scenario).with_value("environment.dynamics.options", {"orders": "lots.csv"})
+    with pytest.raises(TraceError, match="Lots of pieces"):
+        task_for(config, probe=False).check_new_run()
+    problem = with_data(config, None, {}, trains=False, is_stored=True).environment
+    assert dynamics_class(problem).options_of(problem).read()[0].time.tolist() == [5]
 
 
 def test_the_calendar_holds_for_training_and_test():

@@ -160,7 +160,7 @@ def test_the_gap_is_measured_from_the_best_known_makespan(caplog):
     rows = [f"{row},11,99" for row in flow_shop(3).splitlines()[1:]]
     result = play_orders("\n".join(["order,machine,time,best_known,due_date", *rows]))
     assert (result["makespan"], result["gap"]) == (11, 0.0)
-    assert "ignores 'due_date'" in caplog.text
+    assert "reads no due dates" in caplog.text
 
 
 @pytest.mark.slow

@@ -58,7 +58,7 @@ def _select_file(
 ) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
-    problem = with_order_flags(config.environment, flags, settings, trains=trains)
+    problem = with_order_flags(config.environment, path, flags, settings, trains=trains)
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)
     if problem.dynamics.family == "sessions":  # its settings have their own section

@@ -14,7 +14,7 @@ ORDER_FLAGS = {
     "--columns": option(
         "NAME=HEADING,...",
         'Give the headings of the orders\' columns, as in order=Job,time="Run time". due= leaves that column '
-        "out. Usual headings are recognised without this.",
+        "out, and setup='Setup (min)' adds a unit. Usual headings are recognised without this.",
         action="append",
     ),
     "--sheet": option("NAME", "Read the orders from this sheet of the workbook, instead of the first."),
@@ -52,9 +52,9 @@ def order_flags(args: argparse.Namespace, *, needs_data: bool = True) -> dict[st
 
 
 def with_order_flags(
-    problem: EnvironmentConfig, flags: Mapping[str, Any], settings: Collection[str], *, trains: bool
+    problem: EnvironmentConfig, path: str, flags: Mapping[str, Any], settings: Collection[str], trains: bool
 ) -> EnvironmentConfig:
-    """Return ``problem`` with the options for reading a new file, and without those of its former file.
+    """Return ``problem`` with the options for reading ``path``, and without those of its former file.
 
     ``settings`` are the dotted names that the command line sets.
 
@@ -62,7 +62,8 @@ def with_order_flags(
         ConfigurationError: a flag is invalid, or would have no effect in the scenario.
     """
     from camac_dra.environment.dynamics_api import dynamics_class
-    from camac_dra.environment.scenarios.job_shop.order_file import OrderFile, warn_of_dropped_options
+    from camac_dra.environment.scenarios.job_shop.order_file import OrderFile, refuse_dropped_options
+    from camac_dra.tables.orders import read_orders
 
     schema = dynamics_class(problem).Settings
     if not issubclass(schema, OrderFile):
@@ -83,7 +84,8 @@ def with_order_flags(
             if name in flags:
                 raise ConfigurationError(f"--{name}: is also set under {OPTIONS}. Give it only once")
             del former[name]
-    warn_of_dropped_options("--data", former, flags)
+    reading = schema.model_construct(**flags).options()
+    refuse_dropped_options(path, former, reading, lambda options: read_orders(path, options).shops)
     changes = {**dict.fromkeys(former), **flags}
     options = problem.dynamics.options
     test_options = {**options.get("evaluation", {}), **changes}

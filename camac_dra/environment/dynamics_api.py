@@ -200,6 +200,10 @@ class Dynamics(ABC):
         """Return the options that have no effect on the selected data. The command line refuses them."""
         return ()
 
+    @classmethod  # noqa: B027
+    def check_data(cls, problem: EnvironmentConfig) -> None:
+        """Raise `TraceError` if the user's file has several readings. A stored run's file is not checked."""
+
     @classmethod
     def data_notes(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
         """Return sentences for the screen and the report on how the user's file was read."""

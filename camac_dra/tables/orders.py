@@ -18,7 +18,7 @@ import pandas as pd
 
 from camac_dra.tables import shop_limits
 from camac_dra.tables.order_table.frames import FrameTable
-from camac_dra.tables.order_table.headings import REQUIRED, role_of
+from camac_dra.tables.order_table.headings import REQUIRED, listed, role_of
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK, ReadOptions
 from camac_dra.tables.order_table.reading import Reading, read_rows
@@ -31,6 +31,7 @@ from camac_dra.utils.shop import NO_FAMILY, Shop
 from camac_dra.utils.tabular.header import find_header_with, folded
 from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
+from camac_dra.utils.tabular.workbook import sheet_names
 
 _CHECKSUM_BYTES = 2**22
 _TEXT_LAYOUT = "It is a benchmark's text file, so orders and machines are named from order_0 and machine_0."
@@ -43,14 +44,14 @@ class Orders:
     shops: tuple[Shop, ...]  # in file order
     layout: str  # a sentence on the columns or the format
     notes: tuple[str, ...]  # sentences on assumptions, ignored columns and likely mistakes
-    warnings: tuple[str, ...] = ()  # the notes on guesses that may change the work or the verdict
+    doubts: tuple[str, ...] = ()  # second readings that lenient options let pass
 
 
 def read_orders(path: str, options: ReadOptions) -> Orders:
     """Read a file or ``builtin:NAME``. An unchanged file is parsed once; the caller owns the result.
 
     Raises:
-        TraceError: the file is unreadable, malformed or too large, or an option is invalid or needless.
+        TraceError: the file is unreadable, malformed, doubtful or too large, or an option does not fit.
     """
     return pickle.loads(_pickled_orders(path, options, _version(Path(resolve_path(path)))))
 
@@ -62,7 +63,7 @@ def read_order_frame(frame: pd.DataFrame, options: ReadOptions, name: str = "ord
     table in messages, and names its shop unless there is a column ``instance``.
 
     Raises:
-        TraceError: the table is malformed or too large, or an option is invalid or needless.
+        TraceError: the table is malformed, doubtful or too large, or an option is invalid or needless.
     """
     _check_options(options)
     if options.sheet is not None:
@@ -71,11 +72,19 @@ def read_order_frame(frame: pd.DataFrame, options: ReadOptions, name: str = "ord
 
 
 def read_shops(path: str, *, limited: bool = True) -> tuple[Shop, ...]:
-    """Return the plain job shops in a file, and log the reader's notes. See `read_orders`."""
-    orders = read_orders(path, ReadOptions(plain=True, limited=limited))
+    """Return the plain job shops in a file, and log the reader's notes and doubts. See `read_orders`."""
+    orders = read_orders(path, ReadOptions(plain=True, limited=limited, lenient=True))
     for note in orders.notes:
         warn_once(f"{path}, l{note[1:]}" if note.lower().startswith("line ") else f"{path}: {note}")
+    for doubt in orders.doubts:
+        warn_once(doubt)
     return orders.shops
+
+
+def refuse_doubts(doubts: Sequence[str], advice: str = "") -> None:
+    """Raise `TraceError` with all ``doubts``, if there are any, so that one more command can settle them."""
+    if doubts:
+        raise TraceError("\n".join(filter(None, dict.fromkeys([*doubts, advice]))))
 
 
 def select_shops(shops: Sequence[Shop], names: Sequence[str] | None, path: str) -> tuple[Shop, ...]:
@@ -133,7 +142,10 @@ def _pickled_orders(path: str, options: ReadOptions, _key: object) -> bytes:
     if options.limited:
         shop_limits.check_length(path, file, is_table)
     if is_table:
-        contents = _read_table(OrderTable(path, file, options), _stem(path))
+        table = OrderTable(path, file, options)
+        if file.notes and options.sheet is None and len(sheets := _order_sheets(path, options)) > 1:
+            table.warn(f"The sheets {listed(sheets)} all hold orders. Join them, or choose one with --sheet.")
+        contents = _read_table(table, _stem(path))
     else:
         contents = _read_text(path, file, options)
     return pickle.dumps(_build_orders(path, options, *contents))
@@ -145,6 +157,7 @@ def _check_options(options: ReadOptions) -> None:
 
 
 def _build_orders(path: str, options: ReadOptions, reading: Reading, account: Orders) -> Orders:
+    refuse_doubts(() if options.lenient or options.live else account.doubts)
     instances = reading.rows.groupby("instance", sort=False)
     if options.limited:
         shop_limits.check_instances(path, instances.ngroups)
@@ -166,6 +179,16 @@ def _open(path: str, options: ReadOptions) -> TextFile:
     return TextFile(Path(resolve_path(path)), max_bytes, options.sheet, hint, fill_merged=True)
 
 
+def _order_sheets(path: str, options: ReadOptions) -> list[str]:
+    """Return the names of a workbook's sheets that have the required columns, and rows."""
+    found = []
+    for sheet in sheet_names(path, Path(resolve_path(path)).read_bytes(), MAX_BYTES):
+        with suppress(TraceError):
+            OrderTable(path, _open(path, replace(options, sheet=sheet)), options)
+            found.append(sheet)
+    return found
+
+
 def _is_table(file: TextFile, options: ReadOptions) -> bool:
     """Return whether to read a file as a table, which is the default for unrecognised content."""
     head = head_of(next(with_line_feeds(file.chunks()), b""))
@@ -184,9 +207,10 @@ def _read_table(table: OrderTable, default_instance: str) -> tuple[Reading, Orde
         shop_limits.check_rows(table.path, len(table.cells))
         if "instance" not in table:  # the usual excess is found without converting any cells
             shop_limits.check_orders(f"{table.path}:", table.cells["order"].nunique(), table.options.plain)
-    with np.errstate(over="ignore"):  # the finished shops are checked for that
+    with np.errstate(over="ignore"), table.deferring():  # the finished shops are checked for overflows
         reading = read_rows(table, default_instance)
-    return reading, Orders((), table.describe_columns(), tuple(table.notes), tuple(table.warnings))
+    refuse_doubts(table.faults and [*table.faults, *table.doubts])
+    return reading, Orders((), table.describe_columns(), tuple(table.notes), tuple(table.doubts))
 
 
 def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading, Orders]:
@@ -194,10 +218,10 @@ def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading
     for name in options.given(("columns", "time_unit", *DATE_OPTIONS)):
         raise TraceError(f"--{name}: would have no effect, because {path} is not a table. Remove it")
     text = b"".join(with_line_feeds(file.chunks())).decode()
-    notes: list[str] = []
+    doubts: list[str] = []
     records = [
         (name, f"order_{order}", rank, f"machine_{machine}", time)
-        for name, routes in parse_instances(path, text, _stem(path), notes).items()
+        for name, routes in parse_instances(path, text, _stem(path), doubts).items()
         for order, route in enumerate(routes)
         for rank, operation in enumerate(route, 1)
         for machine, time in operation.items()
@@ -209,7 +233,7 @@ def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading
         if options.plain:
             raise TraceError(f"{path}: this scenario has no alternative machines. Instead, {USE_ORDER_BOOK}")
         rows["step"] = rows["rank"].astype(str)
-    return Reading(rows), Orders((), _TEXT_LAYOUT, tuple(notes))
+    return Reading(rows), Orders((), _TEXT_LAYOUT, (), tuple(doubts))
 
 
 def _stem(path: str) -> str:

@@ -4,9 +4,10 @@ An instance begins with its numbers of orders and machines, after any lines of d
 
 - in the OR-Library's format, a line per order with pairs of machine and time. Machines count from 0;
 - in Taillard's format, a line of times per order, then a line of machines per order. Machines count from 1;
-- in Brandimarte's format (.fjs), a line per order with its number of operations, and for each of them the
+- in Brandimarte's flexible format, a line per order with its number of operations, and for each of them the
   number of alternatives and their pairs of machine and time. Machines count from 1, unless one is 0.
 
+An instance has the one format that all its lines fit. Only if two fit does the name decide: .fjs or .jsp.
 In a file of several instances, each has a title: either ``instance NAME`` or Taillard's ``Nb of jobs, ...``.
 """
 
@@ -17,6 +18,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from itertools import dropwhile, islice, pairwise
+from pathlib import Path
 
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
@@ -31,6 +33,10 @@ _NUMBERS = re.compile(r"\d+ \d[\d .]*")
 _SIZE = re.compile(r"(\d{1,9}) (\d{1,9})")
 _FLEXIBLE_SIZE = re.compile(_SIZE.pattern + r"(?: [\d.,]+)?")  # with the mean number of alternatives
 _TAILLARD_SIZE = re.compile(_SIZE.pattern + r"(?: \d+){0,4}")  # with two seeds and two outdated bounds
+_BOTH_FIT = (
+    "this fits both Brandimarte's flexible job shop and the OR-Library's plain one. Name the file .fjs for "
+    "the first, or .jsp for the second."
+)
 
 
 @dataclass(frozen=True)
@@ -56,11 +62,11 @@ def has_instance(head: str) -> bool:
     return _has_flexible_size(lines) or any(sign.fullmatch(line.text) for line in lines for sign in signs)
 
 
-def parse_instances(path: str, text: str, stem: str, notes: list[str]) -> dict[str, list[Route]]:
+def parse_instances(path: str, text: str, stem: str, doubts: list[str]) -> dict[str, list[Route]]:
     """Return the routes of each instance in ``text``, which was read from ``path``.
 
     An unnamed instance is called ``stem``, or ``stem_1``, ``stem_2`` and so on if the file has several.
-    Warnings are appended to ``notes``.
+    Second readings are appended to ``doubts``.
     """
     blocks = _split_instances(list(_lines(path, text)))
     instances: dict[str, list[Route]] = {}
@@ -70,7 +76,7 @@ def parse_instances(path: str, text: str, stem: str, notes: list[str]) -> dict[s
             name = block[0].words[1]
         if name in instances:
             raise block[0].error("each instance must have a different name", name)
-        instances[name] = _routes(block, notes)
+        instances[name] = _routes(block, doubts)
     return instances
 
 
@@ -98,16 +104,32 @@ def _has_flexible_size(lines: list[_Line]) -> bool:
     return bool(_FLEXIBLE_SIZE.fullmatch(lines[0].text) and _NUMBERS.fullmatch(lines[1].text))
 
 
-def _routes(block: list[_Line], notes: list[str]) -> list[Route]:
-    """Parse one instance in any format."""
-    if block[0].path.lower().endswith((".fjs", ".fjs.gz")) or _has_flexible_size(block):
-        return _flexible_routes(block)
-    return _fixed_routes(block, notes)
-
-
-def _fixed_routes(block: list[_Line], notes: list[str]) -> list[Route]:
-    """Parse one instance in the OR-Library's or Taillard's format."""
+def _routes(block: list[_Line], doubts: list[str]) -> list[Route]:
+    """Parse one instance in the format that it fits."""
     size, *body = list(dropwhile(lambda line: not _NUMBERS.fullmatch(line.text), block)) or block[-1:]
+    suffix = Path(size.path.lower().removesuffix(".gz")).suffix
+    if _has_flexible_size(block):
+        return _flexible_routes(block[0], block[1:])
+    try:
+        flexible = _flexible_routes(size, body)
+    except TraceError as as_flexible:
+        try:
+            routes = _fixed_routes(size, body, doubts if suffix != ".jsp" else [])
+        except TraceError as error:
+            cause = str(as_flexible).removeprefix(f"{size.path}, ")
+            raise TraceError(f"{error}. Nor is it a flexible job shop: {cause}") from None
+        if suffix == ".fjs" and any(len({min(step) for step in route}) < len(route) for route in routes):
+            raise  # a damaged flexible shop may fit by chance, but then it returns to machines
+        return routes
+    with suppress(TraceError):
+        if suffix != ".fjs" and (routes := _fixed_routes(size, body, [])) != flexible:
+            doubts += [f"{size.path}, line {size.number}: {_BOTH_FIT}"] * (suffix != ".jsp")
+            return routes
+    return flexible
+
+
+def _fixed_routes(size: _Line, body: list[_Line], doubts: list[str]) -> list[Route]:
+    """Parse one instance in the OR-Library's or Taillard's format."""
     rows = [line for line in body if not _LABEL.fullmatch(line.text)]
     labelled = len(rows) < len(body)
     orders, machines = _size(size, _TAILLARD_SIZE if labelled else _SIZE)
@@ -116,15 +138,12 @@ def _fixed_routes(block: list[_Line], notes: list[str]) -> list[Route]:
         return [_taillard_route(*pair, machines) for pair in zip(rows[:orders], rows[orders:], strict=True)]
     routes = [_or_library_route(row, machines) for row in rows[:orders]]
     _check_count(size, rows, orders, "one for each order")
-    if {len(route) for route in routes[:-1]} == {machines} and len(routes[-1]) < machines:
-        notes.append(
-            f"Line {rows[-1].number}: the last route is shorter than all others. Is the file complete?"
-        )
+    if orders > 2 and {len(route) for route in routes[:-1]} == {machines} and len(routes[-1]) < machines:
+        doubts.append(f"{size.path}: the last route looks cut off. If it is whole, name the file .jsp.")
     return routes
 
 
-def _flexible_routes(block: list[_Line]) -> list[Route]:
-    size, *rows = block
+def _flexible_routes(size: _Line, rows: list[_Line]) -> list[Route]:
     orders, machines = _size(size, _FLEXIBLE_SIZE)
     _check_count(size, rows, orders, "one for each order")
     with suppress(TraceError):

@@ -54,7 +54,7 @@ def test_a_frame_is_read_like_its_file(convert, tmp_path):
 
 def test_numbers_keep_their_meaning():
     columns = {"order": [4500012345678, 7, None], "machine": [1, 1, 1], "qty": ["2,5", "2,5", None]}
-    shop = read(columns | {"time": np.array([1.125, 0.1, np.nan], np.float32)})
+    shop = read(columns | {"cycle time": np.array([1.125, 0.1, np.nan], np.float32)})
     assert (shop.orders, shop.time.tolist()) == (("4500012345678", "7"), [1.125 * 2.5, 0.25])
 
 

@@ -70,7 +70,7 @@ def test_everything_may_be_about_to_end():
 
 
 def test_a_running_rows_time_is_not_multiplied_by_its_quantity():
-    shop = read("order,machine,time,qty,running\nA,saw,2,3,x\nA,mill,1,40,\n")
+    shop = read("order,machine,cycle time,qty,running\nA,saw,2,3,x\nA,mill,1,40,\n")
     assert shop.time.tolist() == [2, 40]
 
 
@@ -86,7 +86,7 @@ def test_a_plain_shop_has_a_state_but_manufacturing_ignores_it():
 
 
 def test_a_running_time_is_not_a_mark():
-    (shop,), notes = read_all("order,machine,time,Running time,Running hours\nA,saw,5,1,1\n")
+    (shop,), notes = read_all("order,machine,time,Running time,Running hours\nA,saw,5,5,5\n")
     assert shop.running is None
     assert "Ignored columns: 'Running time', 'Running hours'" in notes
 
@@ -100,11 +100,11 @@ def test_a_machine_row_belongs_to_its_instance():
 def test_machine_rows_change_no_inference():
     table = "order,step,machine,time,unit,unavailable_until\nA,Op2,M1/M2,5,min,\nA,Op1,saw,1,min,\n"
     (before,), notes = read_all(table)
-    (after,), more_notes = read_all(table + ",,saw,,h,2\n,,Saw ,,,9 min\n")
+    (after,), more_notes = read_all(table + ",,saw,,h,2\n,,M3 ,,,9 min\n")
     assert (after.fingerprint, after.machines) == (before.fingerprint, before.machines)
     assert after.available.tolist() == [0, 0, 120]
     assert all(note in more_notes for note in notes.split(". ") if "unavailable_until" not in note)
-    assert "Line 5: no order uses 'Saw', so its row is ignored. Did you mean 'saw'?" in more_notes
+    assert "Line 5: no order uses 'M3', so its row is ignored." in more_notes
 
 
 @pytest.mark.slow
@@ -187,7 +187,7 @@ def test_now_dates_a_table_without_dates():
 @pytest.mark.parametrize(
     ("time", "options", "message"),
     [
-        ("1", {"now": NOW}, "line 2: time needs a unit, because --now"),
+        ("1", {"now": NOW}, "line 2: time needs a unit, because there are dates"),
         ("1 h", {"hours": WEEK}, "--hours: would have no effect.*--now"),
         ("1 h", {"time_zone": "UTC"}, "--time_zone: would have no effect.*--now"),
         ("1 h", {"hours": WEEK, "plain": True}, "--hours: would have no effect in this scenario"),

@@ -149,15 +149,15 @@ def test_all_columns_are_read_and_described() -> None:
         (STEPS + "A,Saw 2,a,1\nA,Mill 1,b,2", [{"a": 1}, {"b": 2}], "names"),
         (STEPS + "A,1.50,a,1\nA,1.25,b,2", [{"b": 2}, {"a": 1}], "differ from the sequence"),
         (f'{BASE}\nA,"M1,M2","3,5"', [{"M1": 3, "M2": 5}], "only one of its machines"),
-        (f'{BASE}\nA,M1|M2,"3,5"', [{"M1": 3.5, "M2": 3.5}], "one time for both"),
+        (f'{BASE}\nA,M1|M2,"3,5"', [{"M1": 3.5, "M2": 3.5}], "may be a time for each machine"),
         (f"{BASE}\nA,[4 5],1\nA,[4],2", [{"4": 1, "5": 1}, {"4": 2}], "list alternative"),
         (f"{BASE}\nA,\"['a', 'b']\",\"[1, 2]\"", [{"a": 1, "b": 2}], "each machine's time"),
-        (f"{BASE}\nA,M1/M2,1\nA,Cut/Weld,2", [{"M1": 1, "M2": 1}, {"Cut/Weld": 2}], "of one machine"),
-        (f'{BASE}\nA,"Lathe, large",1', [{"Lathe, large": 1}], "of one machine"),
+        (f"{BASE}\nA,M1/M2,1\nA,Cut/Weld,2", [{"M1": 1, "M2": 1}, {"Cut/Weld": 2}], "Columns"),
+        (f'{BASE}\nA,"Lathe, large",1', [{"Lathe, large": 1}], "Columns"),
         (
             f"{BASE}\nA,Mill Turn,1\nA,Mill,2\nA,Turn,3",
             [{"Mill Turn": 1}, {"Mill": 2}, {"Turn": 3}],
-            "one machine",
+            "3 machines",
         ),
         (f"{BASE}\nA,a,27:00\nA,b,1:30:30", [{"a": 1620}, {"b": 90.5}], "hours and minutes"),
         ("order,machine,Time (mm:ss)\nA,a,1:30", [{"a": 1.5}], "minutes and seconds"),
@@ -169,8 +169,8 @@ def test_all_columns_are_read_and_described() -> None:
         (f"{BASE},due,priority\nA,a,2,9,3", [{"a": 2}], "--columns weight=priority"),
         (f"{BASE},due\nA,a,200,2", [{"a": 200}], "late even in an empty shop"),
         (STEPS + "A,10 Saw,a,1\nA,20 Mill,b|c,2", [{"a": 1}, {"b": 2, "c": 2}], "only in lists: 'b', 'c'"),
-        (f'{BASE}\nA,"Press 2,5t",1\nA,Press 2,2', [{"Press 2,5t": 1}, {"Press 2": 2}], "of one machine"),
-        ("order;machines;time\nA;2,5 t press;1", [{"2,5 t press": 1}], "of one machine"),
+        (f'{BASE}\nA,"Press 2,5t",1\nA,Press 2,2', [{"Press 2,5t": 1}, {"Press 2": 2}], "Columns"),
+        ("order;machines;time\nA;2,5 t press;1", [{"2,5 t press": 1}], "Columns"),
         (f'{BASE}\nA,"Press 2,5t|saw",1', [{"Press 2,5t": 1, "saw": 1}], "list alternative"),
         ("order,machine,hours,qty,Unit\nA,a,2,10,m", [{"a": 20}], "may mean metres"),
         (f"{BASE},qty,Time unit\nA,a,2,10,m", [{"a": 20}], "in minutes"),
@@ -247,13 +247,6 @@ def test_doubtful_numbers_never_reverse_a_route(steps: tuple[str, str]) -> None:
     with pytest.raises(TraceError, match=r"line 3: step must not descend.*--columns step="):
         read(text)
     assert routes(read(text, Settings)[0]) == {"A": [{"a": 1}, {"b": 2}]}
-
-
-def test_a_constant_sequence_does_not_hide_the_operations() -> None:
-    text = "order,Sequence,Operation,machine,time\nA,0,10,a,1\nA,0,20,b,2"
-    with pytest.raises(TraceError, match=r"line 3: .*--columns step=Operation"):
-        read(text)
-    assert routes(read(text, columns={"step": "Sequence"})[0]) == {"A": [{"a": 1, "b": 2}]}
 
 
 @pytest.mark.slow

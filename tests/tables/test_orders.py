@@ -11,6 +11,7 @@ import pytest
 
 from camac_dra.tables import orders, shop_limits
 from camac_dra.tables.order_table.headings import REQUIRED
+from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.orders import read_shops, refuse_operations, select_shops
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.shop import Shop
@@ -138,11 +139,44 @@ def test_best_known_defaults_to_the_makespan_of_the_schedule(file: Path) -> None
     np.testing.assert_equal(shops[0].optimal_start, [0, 2, 1])
 
 
-def test_likely_mistakes_cause_a_warning(file: Path, caplog: pytest.LogCaptureFixture) -> None:
-    read(file, HEADER + "a,saw 1,1\na,saw\xa01,1\n")
-    assert r"line 3: machine has 'saw 1' and 'saw\xa01'" in caplog.text
-    read(file, "2 2\n0 1 1 1\n1 1")
-    assert "line 3: the last route is shorter" in caplog.text
+def test_a_short_last_route_needs_the_files_name(file: Path) -> None:
+    text = "3 2\n0 1 1 1\n0 1 1 1\n1 1"
+    file.write_text(text)
+    with pytest.raises(TraceError, match=r"last route looks cut off.*\.jsp"):
+        orders.read_orders(str(file), ReadOptions())
+    (path := file.with_suffix(".jsp")).write_text(text)
+    assert len(orders.read_orders(str(path), ReadOptions()).shops[0].time) == 5
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_format_goes_by_the_content(file: Path, seed: int) -> None:
+    rng = random.Random(seed)
+    steps = [[rng.sample(range(MACHINES), rng.randint(1, 3)) for _ in range(4)] for _ in range(5)]
+    rows = (
+        [4, *chain(*([len(step), *chain(*((m, 50 + m) for m in step))] for step in route))] for route in steps
+    )
+    file.write_text(f"A flexible shop\n5 {MACHINES}\n{lines(rows)}")
+    (shop,) = orders.read_orders(str(file), ReadOptions()).shops
+    assert shop.time.tolist() == [50 + machine for route in steps for step in route for machine in step]
+    assert len(shop.first_option) == 20
+    routes = [[(machine, 7.0) for machine in rng.sample(range(MACHINES), MACHINES)] for _ in range(3)]
+    assert operations(read(file.with_suffix(".fjs"), as_or_library(routes))[0]) == rows_of(routes)
+
+
+def test_a_file_that_fits_two_formats_or_none_names_both(file: Path) -> None:
+    def times(suffix: str, text: str = "1 9\n1 2 3 4 5 6") -> list[float]:
+        (path := file.with_suffix(suffix)).write_text(text)
+        return orders.read_orders(str(path), ReadOptions()).shops[0].time.tolist()
+
+    assert (times(".fjs"), times(".jsp")) == ([4, 6], [2, 4, 6])
+    with pytest.raises(TraceError, match=r"Brandimarte's flexible.*OR-Library's.*\.fjs.*\.jsp"):
+        times(".txt")
+    with pytest.raises(
+        TraceError, match=r"pairs of machine and time.*flexible job shop: line 2: operation 1"
+    ):
+        times(".txt", "1 9\n1 2 3 4 5")
+    with pytest.raises(TraceError, match="expected the number of alternatives"):
+        times(".fjs", "1 9\n3 2 3 4 5 6")
 
 
 def test_invalid_best_known_is_ignored_without_limits(file: Path) -> None:
@@ -164,7 +198,7 @@ def test_invalid_best_known_is_ignored_without_limits(file: Path) -> None:
         ("999999999 2\n0 1 1 1\n", "line 1: 999,999,999 lines must follow"),
         ("1 2\n0 1 1 1\n0 1 1 1\n", "line 3: the instance must end"),
         ("1 2\n0 1 1\n", "line 2: an order must consist of pairs"),
-        ("1 2\n1 1 2 1\n", "line 2: machine .* from 0 to 1, got '2'"),
+        ("1 2\n1 5 2 1\n", "line 2: machine .* from 0 to 1, got '2'"),
         ("1 2\n0 1 1 nan\n", "line 2: time must be a finite number"),
         ("1 2\n5 5\n0 1\n", "line 3: machine .* from 1 to 2, got '0'"),
         ("1 2\n5 5\n1\n", "line 3: must have 2 numbers"),

@@ -36,7 +36,8 @@ from camac_dra.environment.scenarios.dispatching import (
     order_slack,
 )
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
-from camac_dra.tables.orders import read_shops, select_shops
+from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.tables.orders import read_orders, read_shops, refuse_doubts, select_shops
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
@@ -110,6 +111,15 @@ class Manufacturing(Dynamics):
     def data_options(cls, path: str) -> tuple[dict[str, Any], int]:
         """Select all shops of a file."""
         return {"orders": path, "instances": None}, len(Settings(orders=path).read())
+
+    @classmethod
+    def check_data(cls, problem: EnvironmentConfig) -> None:
+        """Refuse a doubtful file of orders."""
+        if (path := cls.options_of(problem).orders) is not None:
+            doubts = read_orders(path, ReadOptions(plain=True, limited=False, lenient=True)).doubts
+            refuse_doubts(
+                doubts, "This scenario takes no --columns: edit the file, or use --config job_shop."
+            )
 
     @classmethod
     def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:

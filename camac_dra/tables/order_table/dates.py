@@ -31,6 +31,7 @@ _SHORT_YEAR = r"\d\d-\d\d-\d\d\b"  # its year may come first or last
 _COMPACT_DATE = r"(?:19|20)\d\d(?:0[1-9]|1[0-2])[0-3]\d(?:\d{4}|\d{6})?(?:\.0)?"  # 20240301, or with a time
 _SERIAL_DATES = (40_000, 55_000)  # Excel's numbers for the years 2009 to 2050
 _DATE_CODE = r"[1-3]\d(?:0[1-9]|1[0-2])[0-3]\d|1[3-9]\d{8}(?:\d{3})?"  # 240301, or Unix time in s or ms
+_SAMPLE = 100  # cells
 _MAX_AGE = 10  # years
 _LIMIT_YEAR = "(?:0000|0001|1753|1899|1900|9999)"  # the ends of databases' and spreadsheets' calendars
 _PLACEHOLDER = rf"{_LIMIT_YEAR}[-./]\d+[-./]|\d+[-./]\w+[-./]{_LIMIT_YEAR}\b|(?:00000000|99991231)$"
@@ -77,6 +78,15 @@ def has_dates(table: OrderTable, role: str) -> bool:
         return True
     others = cells[~cells.str.fullmatch(NUMBER)]
     return len(others) > 0 and timestamps.timestamp_share(_normalised(others)) > 0.0
+
+
+def are_dates(cells: pd.Series) -> bool:
+    """Return whether most filled cells of a column without a role are dates."""
+    cells = cells[cells != ""].drop_duplicates().head(_SAMPLE)
+    is_full = pc.match_substring_regex(pa.array(cells), _FULL_DATE).to_numpy(zero_copy_only=False)
+    dates = cells[is_full & (~cells.str.fullmatch(NUMBER) | cells.str.fullmatch(_COMPACT_DATE))]
+    dates = dates[~dates.str.fullmatch(r"[\d:]+:\d\d")]
+    return 2 * len(dates) >= max(len(cells), 1) and timestamps.timestamp_share(_normalised(dates)) > 0.5
 
 
 def is_iso_date(text: str) -> bool:

@@ -13,7 +13,7 @@ import pandas as pd
 import pyarrow as pa
 
 from camac_dra.tables.cells.timestamps import SPELT_LENGTH, parse_durations
-from camac_dra.tables.order_table.headings import seconds_in, unit_in
+from camac_dra.tables.order_table.headings import is_per_piece, seconds_in, unit_in
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import SECONDS, shown
@@ -24,6 +24,8 @@ _NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_
 _SHORT_CLOCK = r"\d+:\d\d"
 _CLOCK = r"(?:\d+(?:-| days?,? ))?\d+:\d\d(?::[0-5]\d(?:[.,]\d+)?)?"  # neither 1:30 PM nor 8:00-9:30
 _SPELT_DAYS = r"(?i)-?[\d.,]+ ?d[^:]*"
+_USUAL_SETUP = (240, 14_400)  # seconds; outside these, bare set-ups may have another unit than the times
+_LONG_OPERATION = 28_800  # seconds; times that are usually longer may be minutes and seconds
 _DAYS_RULE = "must be in s, min or h beside --hours, because a day may mean 24 hours or one working day"
 
 
@@ -54,29 +56,39 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
     if table.options.hours is not None and given and given >= SECONDS["d"]:
         raise TraceError(f"--time_unit: {_DAYS_RULE}")
     table.note(f"All times are counted in {_NAMES[unit]}.")
+    if "setup" in parsed and np.isfinite(of_times):
+        _check_setups(table, *parsed["setup"][:2], of_times)
     columns = {}
     for role, (values, units, is_number) in parsed.items():
         is_bare = np.isnan(units) & (np.abs(values) > 0.0)
         if np.isnan(default):
-            if has_dates or stated:
-                reason = "dates" if has_dates else f"units in {shown(table.headings[stated[0]])}"
-                reason = f"the table has {reason}"
-            else:
-                reason = "--now dates the schedule"
-            tables[role].refuse(is_bare, role, f"needs a unit, because {reason} ({PASS_TIME_UNIT})")
+            reason = f"{shown(table.headings[stated[0]])} has units" if stated else "there are dates"
+            with table.deferring():
+                tables[role].refuse(is_bare, role, f"needs a unit, because {reason} ({PASS_TIME_UNIT})")
         used = np.nan_to_num(units, nan=default if np.isfinite(default) else unit)
         if table.options.hours is not None:
             in_days = (used >= SECONDS["d"]) | tables[role].cells[role].str.fullmatch(_SPELT_DAYS)
             tables[role].refuse(in_days & (np.abs(values) > 0.0), role, _DAYS_RULE)
         if (used[is_number] != unit).any() or (is_bare.any() and stated):
             names = " and ".join(_NAMES[each] for each in np.unique(used[is_number]))
-            meaning = f"The numbers in {shown(table.headings[role])} are read as {names}."
-            if role == "setup" and is_bare.any() and np.isfinite(of_times):
-                table.warn(f"{meaning} To settle it, add a unit to the heading, as in 'Setup (min)'.")
-            else:
-                table.note(meaning)
+            table.note(f"The numbers in {shown(table.headings[role])} are read as {names}.")
         columns[role] = np.where(used == unit, values, values * used / unit)
     return columns, unit
+
+
+def _check_setups(table: OrderTable, values: np.ndarray, units: np.ndarray, of_times: float) -> None:
+    """Doubt set-ups (O,) without ``units`` (O,) if they are unusual in the unit of the times."""
+    is_bare = np.isnan(units) & (values > 0.0)
+    if is_bare.any() and not _USUAL_SETUP[0] <= np.median(values[is_bare]) * of_times <= _USUAL_SETUP[1]:
+        _ask_unit(table, "setup", is_bare, {"s": "seconds", "min": "minutes", "h": "hours"})
+
+
+def _ask_unit(table: OrderTable, role: str, rows: np.ndarray, units: Mapping[str, str]) -> None:
+    heading = table.headings[role]
+    readings = {f"{heading} ({unit})": f"for {name}" for unit, name in units.items()}
+    table.ask(
+        role, f"{table.example(role, rows)} in {shown(heading)} needs a unit", readings, rows, always=True
+    )
 
 
 def _row_units(table: OrderTable) -> np.ndarray:
@@ -142,11 +154,11 @@ def _in_seconds(table: OrderTable, role: str, units: np.ndarray) -> np.ndarray:
     seconds[in_minutes] /= 60.0
     for rows, meaning in ((in_minutes, "minutes and seconds"), (is_short & ~in_minutes, "hours and minutes")):
         if rows.any():
-            reading = f"{table.example(role, rows)} in {shown(table.headings[role])} is read as {meaning}."
-            if role in ("time", "setup") and np.isnan(units[rows]).any():
-                table.warn(f"{reading} To settle it, add (hh:mm) or (mm:ss) to the heading.")
-            else:
-                table.note(reading)
+            table.note(f"{table.example(role, rows)} in {shown(table.headings[role])} is read as {meaning}.")
+    if role in ("time", "setup") and (is_bare := is_short & np.isnan(units)).any():
+        is_of_piece = role == "time" and ("quantity" in table or is_per_piece(table.headings[role]))
+        if is_of_piece or np.median(seconds[is_bare]) > _LONG_OPERATION:
+            _ask_unit(table, role, is_bare, {"hh:mm": "hours and minutes", "mm:ss": "minutes and seconds"})
     spelt = cells.str.replace(r",(\d\d?\D)", r".\1", regex=True)  # 1,5 h
     if (is_spelt := (spelt.str.count(SPELT_LENGTH).gt(0) & (cells != "")).to_numpy()).any():
         seconds[is_spelt] = parse_durations(pa.array(spelt[is_spelt].tolist()), spelt=True)

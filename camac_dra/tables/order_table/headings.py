@@ -10,7 +10,7 @@ from functools import lru_cache
 
 from camac_dra.tables.cells.headings import CAPITAL, unit_of_time
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.order_table.options import USE_ORDER_BOOK, ReadOptions
+from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, did_you_mean
 from camac_dra.utils.schema.base import SECONDS, shown
@@ -18,9 +18,8 @@ from camac_dra.utils.tabular.header import folded
 from camac_dra.utils.tabular.layout import plain_heading
 
 REQUIRED = ("order", "machine", "time")
-PLANNING = ("due", "release", "weight", "setup", "family", "quantity", "places")  # a plain job shop has none
 MOMENTS = ("release", "due", "unavailable_until")  # dates, or times that count from time 0
-STATE = ("running", "unavailable_until")
+UNKNOWN = "unknown"  # the role of a heading that suggests nothing
 
 _ID = "(id|no|nr|num|number|nummer|code|index|idx)?"
 _ORDER = "(job|(work|production|prod|shop|manufacturing|job)?order|wo|(fertigungs)?auftrags?)"
@@ -32,6 +31,8 @@ _PLANNED = "(planned|standard|std|estimated|est|expected)?"
 _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|production|cycle|unit|piece)"
 _PIECE = "(piece|pc|unit|part|item)"
 _PRODUCT = r"products?|items?|parts?|articles?|materials?|sku|artikel\w*|routes?|routings?"
+_PER_SEVERAL = r"(?i)(?:per|/)[ _]?(\d+(?:[,. ]000)?)[ _]?(?:pieces|pcs|units|parts|items)?"
+_SHIPPING = "(ship(ping|ment)?|dispatch)date|(finish|complete|deliver|need(ed)?)by"
 _WHEN = "(date|time|datetime|at|by|on)?"
 # The patterns of a role are in order of preference.
 _USUAL = {
@@ -56,6 +57,7 @@ _USUAL = {
     ],
     "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
     "quantity": [f"{_ORDER}?(quantity|qty)|pieces|pcs|menge|stückzahl", "(lot|batch)(size|quantity|qty)"],
+    "base_quantity": ["base(quantity|qty)|basismenge"],
     "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit"],
     "family": [f"setup(family|group|class){_ID}", f"(product|part|job)?family{_ID}"],
     "release": [f"{_ORDER}?(released?|ready|earlieststart){_WHEN}s?|freigabe", f"{_ORDER}?arrival{_WHEN}"],
@@ -64,7 +66,9 @@ _USUAL = {
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
-    "places": ["places", f"({_MACHINE}|{_CENTRE}|job|parallel)?(capacity|slots)|parallel{_MACHINE}s"],
+    "places": ["places", f"({_MACHINE}|{_CENTRE}|job)?slots|parallel({_MACHINE}s|slots|capacity)"],
+    "status": [f"({_OPERATION}|step|task)?status|(is)?(done|finished|completed?)", f"{_ORDER}status"],
+    "predecessors": [],  # they can only be omitted
     "running": ["(is)?running"],
     "unavailable_until": ["(machine)?(unavailable|down)until"],
     "best_known": ["bestknown"],
@@ -73,14 +77,18 @@ _USUAL = {
 ROLES = tuple(_USUAL)
 # Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
 _SUGGESTIONS = (
-    ("", r"done|completed?|scrap\w*|reject\w*|created|stamp|zone|lead"),
+    ("predecessors", r"pred\w*ssors?|preds?|successors?|preced\w+|depend\w+|prerequisites?|vorgänger|parent"),
+    ("predecessors", r"^(after|follows|requires|waits? for|blocked by|prev\w* (op\w*|step|order|job))"),
+    ("base_quantity", r"cavit\w+|(pieces|pcs|parts) per (cycle|shot|run)"),
+    ("", r"done|completed?(?! by)|scrap\w*|reject\w*|created|stamp|zone|lead|(order|entry) date|operators?"),
+    ("", r"capacity (in )?(h|hrs?|hours|min|kg|t|l)"),
     ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
     ("places", r"(number|num|no) (of )?machines|machine (count|qty|quantity)"),
     ("quantity", r"qty|quantit\w+|\w*menge|anzahl"),
     ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
     ("places", r"capacit\w+|places|slots|positions|racks|parallel|max load"),
     ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*"),
-    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest"),
+    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before"),
     ("due", r"ends?|finish\w*|dates?|due|deadline"),
     ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
     ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
@@ -104,27 +112,29 @@ class Matching:
     """The index of each role's column, and notes on the choice."""
 
     indices: dict[str, int] = field(default_factory=dict)
-    unsupported: list[int] = field(default_factory=list)  # columns that only an order book can use
     rivals: dict[int, str] = field(default_factory=dict)  # the role that each unused column suggests
     notes: list[str] = field(default_factory=list)
+    ties: list[str] = field(default_factory=list)  # a message for each role that several columns fit
 
 
 def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> Matching:
     """Assign roles to the ``headings``, which are found at ``place``.
 
     Raises:
-        TraceError: a required or named column is missing, or two columns fit a role equally well.
+        TraceError: a required or named column is missing.
     """
     named = dict(options.columns)
     taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
     usual = {index: _usual_role(name) for index, name in enumerate(headings) if index not in taken.values()}
     matching = Matching(taken)
-    for role in (role for role in ROLES if role not in named):
+    for role in (role for role in ROLES if role not in named and options.supports(role)):
         ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
-        if options.plain and role in PLANNING:
-            matching.unsupported += ranks
-        elif ranks and (options.limited or role not in STATE):
-            _choose(place, headings, role, ranks, options.plain, matching)
+        if role == "due" and not ranks and options.now:  # in a history, these are the actual dates
+            ranks = {index: 0 for index in usual if re.fullmatch(_SHIPPING, "".join(_words(headings[index])))}
+        if role == "quantity" and options.plain and not is_per_piece(headings[taken.get("time", 0)]):
+            continue
+        if ranks:
+            _choose(headings, role, ranks, options.plain, matching)
     if missing := [role for role in REQUIRED if role not in matching.indices]:
         may_be_half = missing == ["machine", "time"] or any(_has_word(_PRODUCT, name) for name in headings)
         raise TraceError(
@@ -132,20 +142,17 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
             f"be one operation. Rename the columns, or pass --columns {'=HEADING,'.join(missing)}=HEADING."
             + (_SECOND_TABLE if may_be_half else "")
         )
-    if not options.plain:
-        unused = (index for index in usual if index not in matching.indices.values())
-        matching.rivals = {index: role for index in unused if (role := _suggested_role(headings[index]))}
-    if matching.unsupported:
-        matching.notes.append(
-            f"This scenario ignores {listed([headings[index] for index in sorted(matching.unsupported)])}. "
-            f"For due dates, releases, weights, set-ups, quantities and places, {USE_ORDER_BOOK}."
-        )
+    matching.ties = [f"{place}: {tie}" for tie in matching.ties]
+    if matching.ties and options.live:
+        raise TraceError(matching.ties[0])
+    unused = (index for index in usual if index not in taken.values() and headings[index])
+    matching.rivals = {index: _suggested_role(headings[index]) for index in unused}
     return matching
 
 
 def role_of(heading: str, options: ReadOptions) -> str:
     """Return the role that a heading may have, or an empty string."""
-    named = (role for role, name in options.columns if name and folded(name) == folded(heading))
+    named = (role for role, name in options.columns if name and folded(_bare(name)) == folded(_bare(heading)))
     return next(named, "") or _usual_role(heading)[0]
 
 
@@ -164,7 +171,12 @@ def unit_in(heading: str) -> float | None:
 
 def is_per_piece(heading: str) -> bool:
     """Return whether a time's heading is like "Minutes per piece" or "Cycle time"."""
-    return any(re.fullmatch(f"{_PIECE}|cycle", word) for word in _words(heading))
+    return pieces_in(heading) > 1 or any(re.fullmatch(f"{_PIECE}|cycle", word) for word in _words(heading))
+
+
+def pieces_in(heading: str) -> int:
+    """Return the number of pieces that a time is for, such as 100 for "Minutes per 100"."""
+    return max(int(re.sub(r"\D", "", found[1])), 1) if (found := re.search(_PER_SEVERAL, heading)) else 1
 
 
 def is_total(heading: str) -> bool:
@@ -175,6 +187,11 @@ def is_total(heading: str) -> bool:
 def is_plural(heading: str) -> bool:
     """Return whether a machine's heading announces lists, as "Machines" does."""
     return bool(re.search(f"^{_CHOICE}|(machine|resource|id|option)s$|list$", "".join(_words(heading))))
+
+
+def offers_choice(heading: str) -> bool:
+    """Return whether a machine's heading announces alternatives, as "Eligible machines" does."""
+    return _has_word(f"{_CHOICE}|options|alternatives?", heading)
 
 
 def columns_flag(role: str, heading: str = "") -> str:
@@ -188,13 +205,20 @@ def listed(headings: Sequence[str]) -> str:
 
 
 def _find(place: str, headings: Sequence[str], role: str, heading: str) -> int:
-    found = _spelled(heading, dict(enumerate(headings)))
+    by_index = dict(enumerate(headings))
+    found = _spelled(heading, by_index) or _spelled(_bare(heading), by_index)
     if len(found) != 1:
         raise TraceError(
             f"{place}: {columns_flag(role, heading)} must name exactly one of {listed(headings)}."
             + ("" if found else did_you_mean(heading, headings))
         )
     return found[0]
+
+
+def _bare(heading: str) -> str:
+    """Return a heading of ``--columns`` without a unit that the user may have added, as in "Setup (min)"."""
+    name, _, unit = heading.rpartition(" (")
+    return name if name and unit_in(f"in {unit}") else heading
 
 
 def _spelled(name: str, headings: dict[int, str]) -> list[int]:
@@ -204,7 +228,7 @@ def _spelled(name: str, headings: dict[int, str]) -> list[int]:
 
 
 def _choose(
-    place: str, headings: Sequence[str], role: str, ranks: dict[int, int], plain: bool, matching: Matching
+    headings: Sequence[str], role: str, ranks: dict[int, int], plain: bool, matching: Matching
 ) -> None:
     """Add the best of a role's candidates to ``matching``. ``ranks`` maps their indices to their ranks."""
     is_standard = set(REQUIRED) <= set(map(folded, headings))
@@ -215,17 +239,14 @@ def _choose(
     if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
         is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
         chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
-    if len(chosen) > 1 and role == "places":  # they get the warning for ignored columns
+    if len(chosen) > 1 and role in ("places", "status", "base_quantity"):  # their cells are checked later
         return
     if len(chosen) > 1:
-        raise TraceError(
-            f"{place}: the header must contain {role} exactly once, got "
-            f"{listed([headings[index] for index in chosen])}. Remove one, or choose one, as in "
-            f"{columns_flag(role, headings[chosen[0]])}."
-        )
+        flags = " or ".join(columns_flag(role, headings[index]) for index in chosen[:_MAX_LISTED])
+        matching.ties.append(f"the header must contain {role} exactly once. Remove one, or pass {flags}.")
     if chosen:
         matching.indices[role] = chosen[0]
-    is_checked_later = not plain and role in ("time", "setup", "quantity")  # with their cells
+    is_checked_later = role in ("time", "setup", "quantity")  # with their cells
     if not is_checked_later and (rivals := [headings[index] for index in best if index not in chosen]):
         matching.notes.append(f"If {shown(rivals[0])} is the {role}, pass {columns_flag(role, rivals[0])}.")
 
@@ -233,7 +254,7 @@ def _choose(
 @lru_cache(2**12)
 def _usual_role(heading: str) -> tuple[str, int]:
     """Return a heading's role, or an empty string, and the index of the pattern that it matches."""
-    words = _words(heading)
+    words = _words(re.sub(_PER_SEVERAL, " per piece ", heading))
     spellings: list[tuple[str, Sequence[str]]] = [("".join(words), ROLES)]
     if (index := _unit_index(words)) is not None and len(words) > 1:
         before = "".join(word for word in words[:index] if word != "in")
@@ -248,9 +269,9 @@ def _usual_role(heading: str) -> tuple[str, int]:
 
 
 def _suggested_role(heading: str) -> str:
-    """Return the role that an unused heading suggests, or an empty string."""
+    """Return the role that an unused heading suggests, or an empty string if it is of no concern."""
     suggested = (role for role, pattern in _SUGGESTIONS if _has_word(pattern, heading))
-    return _usual_role(heading)[0] or next(suggested, "")
+    return _usual_role(heading)[0] or next(suggested, UNKNOWN)
 
 
 def _has_word(pattern: str, heading: str) -> bool:

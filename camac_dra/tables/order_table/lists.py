@@ -9,11 +9,10 @@ from itertools import chain
 
 import numpy as np
 
-from camac_dra.tables.order_table.headings import is_plural, listed
+from camac_dra.tables.order_table.headings import is_plural, listed, offers_choice
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
-from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular.decimals import NUMBER
 
 _USUAL_SEPARATORS = ("|", ";", ",")
@@ -55,22 +54,25 @@ def expand_lists(table: OrderTable) -> np.ndarray:
     return source
 
 
+def stem(name: str) -> str:
+    """Return a machine's name without a last number or letter, as in "Mill 2" and "Mill B"."""
+    return re.sub(r"\d{1,9}$|[ _-][A-Z]$", "", name)
+
+
 def _describe_lists(table: OrderTable, is_list: np.ndarray) -> None:
-    """Note the lists (J,), as a warning if one may be an order's whole route."""
+    """Note the lists (J,), and doubt one that may be an order's whole route."""
+    heading = table.headings["machine"]
     is_only_row = ~table.cells["order"].duplicated(keep=False) & ("step" not in table)
-    if (is_doubtful := is_list & is_only_row & ~table.cells["machine"].str.contains(r"\|| or ")).any():
-        table.warn(
-            f"{table.example('machine', is_doubtful)} in {shown(table.headings['machine'])} is taken to list "
-            "alternative machines, so only one is planned. A route needs a row per operation; to confirm, "
-            "separate them with |.",
-            is_doubtful,
-        )
-    elif is_list.any():
+    is_doubtful = is_list & is_only_row & ~table.cells["machine"].str.contains(r"\|| or ")
+    if is_doubtful.any() and not offers_choice(heading):
+        question = f"{table.example('machine', is_doubtful)} may be a route. Give each operation a row"
+        table.ask("machine", question, {heading: "if they are alternatives"}, is_doubtful)
+    if is_list.any():
         table.note(f"Cells such as {table.example('machine', is_list)} list alternative machines.")
 
 
 def _find_separators(table: OrderTable) -> dict[str, str]:
-    """Return the separator of each machine cell that is a list, and warn of a name that resembles one."""
+    """Return the separator of each machine cell that is a list, and doubt a name that resembles one."""
     machines = table.cells["machine"]
     if table.options.live:  # a guess would depend on the other rows, and so change between states
         return {cell: "|" for cell in machines.tolist() if "|" in cell}
@@ -85,15 +87,13 @@ def _find_separators(table: OrderTable) -> dict[str, str]:
             if _is_list(cell, separator, times[cell], known, expects_lists, table.options.plain)
         }
         known.update(name for cell, separator in separators.items() for name in _split(cell, separator))
-    doubtful = machines.isin(
-        [cell for cell in times if cell not in separators and _resembles_list(cell, known)]
-    )
-    if doubtful.any():
+    suspects = [cell for cell in times if cell not in separators and _resembles_list(cell, known)]
+    if (is_doubtful := machines.isin(suspects)).any():
         remedy = USE_ORDER_BOOK if table.options.plain else "separate them with |"
-        name = table.example("machine", doubtful)
-        table.note(
-            f"{name} is read as the name of one machine. For alternative machines, {remedy}.", doubtful
+        question = (
+            f"{table.example('machine', is_doubtful)} may be several machines. For alternatives, {remedy}"
         )
+        table.ask("machine", question, {table.headings["machine"]: "if it is one"}, is_doubtful)
     return separators
 
 
@@ -119,7 +119,7 @@ def _is_list(cell: str, separator: str, time: str, known: Set[str], expects_list
 
 def _are_machines(names: list[str], known: Set[str]) -> bool:
     """Return whether all names occur elsewhere, or differ only in a last number or letter (M1, M2)."""
-    stems = {re.sub(r"\d{1,9}$|[ _-][A-Z]$", "", name) for name in names}
+    stems = set(map(stem, names))
     return len(names) > 1 and (known >= set(names) or (len(stems) == 1 and stems != {""}))
 
 
@@ -132,12 +132,10 @@ def _is_abbreviated(names: list[str]) -> bool:
 
 
 def _resembles_list(cell: str, known: Set[str]) -> bool:
-    names = [name.strip() for name in re.split(r"[+&>→]|->| and ", cell)]
-    return (
-        bool(re.search(r"[|;,/\n]| or ", cell))
-        or _are_machines(names, known)
-        or _are_machines(cell.split(), known)
-    )
+    """Return whether a name joins machines that are numbered alike, or one that also occurs alone."""
+    names = [name.strip() for name in re.split(r"[|;,/\n+&>→]|->| and | or ", cell)]
+    is_joined = len(names) > 1 and not _DECIMAL_MEASURE.search(cell)
+    return is_joined and (_are_machines(names, known) or not known.isdisjoint(names))
 
 
 def _split(cell: str, separator: str) -> list[str]:
@@ -163,8 +161,13 @@ def _expand_times(table: OrderTable, role: str, separators: list[str], counts: n
     table.refuse((lengths > 1) & (lengths != counts), role, "must be one value, or one for each machine")
     if (lengths > 1).any():
         table.note(f"Cells such as {table.example(role, lengths > 1)} give each machine's {role}.")
-    if (is_number := has_comma & ~is_split & (counts == 2)).any():
-        table.warn(f"{table.example(role, is_number)} is read as one {role} for both machines.", is_number)
+    if (
+        (is_pair := has_comma & ~is_split & (counts == 2)).any()
+        and table.separator == ","
+        and is_pair[has_comma].all()
+    ):
+        question = f"{table.example(role, is_pair)} may be a {role} for each machine. Separate them with |"
+        table.ask(role, question, {table.headings[role]: "if it is one number"}, is_pair)
     return [
         entry
         for entries, repeats in zip(times, (counts // lengths).tolist(), strict=True)

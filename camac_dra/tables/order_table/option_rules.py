@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from camac_dra.tables.cells.zones import parse_zone
 from camac_dra.tables.order_table.dates import DATE_RULE, is_iso_date
-from camac_dra.tables.order_table.headings import PLANNING, REQUIRED, ROLES, seconds_in
+from camac_dra.tables.order_table.headings import REQUIRED, ROLES, seconds_in
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK, ReadOptions
 from camac_dra.tables.order_table.working_hours import parse_holidays, parse_hours
 from camac_dra.utils.errors import TraceError, did_you_mean
@@ -22,8 +22,9 @@ def invalid_options(options: ReadOptions) -> Iterator[tuple[str, str]]:
             yield "columns", f"can name {', '.join(ROLES)}, got {role!r}.{did_you_mean(role, ROLES)}"
         elif role in REQUIRED and not heading:
             yield "columns", f"{role} is required, so it needs a heading, as in {role}=HEADING"
-        elif role in PLANNING and heading and options.plain:
-            yield "columns", f"{role} would have no effect in this scenario. Instead, {USE_ORDER_BOOK}"
+        elif heading and not options.supports(role):
+            advice = "Leave it out" if role == "predecessors" else f"Instead, {USE_ORDER_BOOK}"
+            yield "columns", f"{role} would have no effect in this scenario. {advice}"
     if options.time_unit is not None and not seconds_in(options.time_unit):
         yield "time_unit", f"must be s, min, h or d, got {options.time_unit!r}"
     if options.plain:

@@ -5,6 +5,8 @@ from dataclasses import dataclass
 
 USE_ORDER_BOOK = "use `schedule FILE --output plan.csv` or `--config own_shop --data FILE`"
 DATE_OPTIONS = ("now", "hours", "holidays", "time_zone")
+_PLANNING = ("due", "release", "weight", "setup", "family", "places")  # a plain job shop has none
+STATE = ("running", "unavailable_until")
 
 
 @dataclass(frozen=True)
@@ -21,6 +23,13 @@ class ReadOptions:
     holidays: str | None = None  # such as "2024-12-25,2024-12-27..2024-12-31"
     time_zone: str | None = None  # of the working hours, and of dates without a UTC offset
     live: bool = False  # a running shop's state: it may lack work, and has no dates without ``now``
+    history: bool = False  # whether the table is past work, so that finished rows count
+    lenient: bool = False  # whether to return doubts with the likelier reading, instead of refusing the table
+
+    def supports(self, role: str) -> bool:
+        """Return whether the scenario can use a column with this role."""
+        lacking = (*_PLANNING * self.plain, *STATE * (not self.limited), *["status"] * self.live)
+        return role not in ("predecessors", *lacking)
 
     def given(self, names: Iterable[str]) -> list[str]:
         """Return those of the options ``names`` that are set."""

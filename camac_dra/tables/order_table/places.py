@@ -6,36 +6,24 @@ Shapes: O rows, with one machine each.
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.order_table.headings import columns_flag, listed
+from camac_dra.tables.order_table.headings import listed
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_limits import check_rows
-from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 
 _MACHINE = ["instance", "machine"]
-_MAX_GUESSED = 7  # a larger "capacity" is more often the hours of a day, a mass or a number of pieces
 
 
 def read_places(table: OrderTable, rows: pd.DataFrame) -> np.ndarray:
     """Return the number of places (O,) of each row's machine, but no more than there are orders for it.
 
     Raises:
-        TraceError: ``--columns`` names a column whose cells are not one whole number for each machine.
+        TraceError: the cells are not one whole number for each machine.
     """
     heading = table.headings["places"]
     stating = table.with_cells(pd.concat([table.cells, table.machine_cells]))
     keys = stating.cells[[role for role in _MACHINE if role in table]]
-    try:
-        stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
-    except TraceError as error:
-        if table.is_named("places"):
-            raise
-        table.warn(
-            f"{shown(heading)} is ignored, so each machine works on one order at a time. For that many at "
-            f"once, pass {columns_flag('places', heading)}; to confirm, {columns_flag('places')}. "
-            f"In {str(error).removeprefix(f'{table.path}, ')}"
-        )
-        return np.ones(len(rows), int)
+    stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
     places = np.minimum(stated, rows.groupby(_MACHINE)["order"].transform("nunique").to_numpy()).astype(int)
     check_rows(table.path, places.sum())
     if (places > 1).any():
@@ -43,15 +31,10 @@ def read_places(table: OrderTable, rows: pd.DataFrame) -> np.ndarray:
         is_place = rows["machine"].str.replace(r" #[0-9]+$", "", regex=True).isin(centres)
         rule = f"must not be named like a place of another machine (see {shown(heading)})"
         table.refuse(is_place & ~rows["machine"].isin(centres), "machine", rule)
-        meaning = (
+        table.note(
             f"{shown(heading)} is the number of orders that a machine takes at once, for {listed(centres)}. "
             f"Each place counts as a machine, as in {shown(f'{centres[0]} #2')}."
         )
-        if table.is_settled("places"):
-            table.note(meaning)
-        else:
-            flags = columns_flag("places"), columns_flag("places", heading)
-            table.warn("{} If it means something else, pass {}; to confirm, {}.".format(meaning, *flags))
     return places
 
 
@@ -80,6 +63,4 @@ def _stated_places(table: OrderTable, machine: np.ndarray) -> np.ndarray:
     table.refuse((stated % 1 > 0) | (stated == 0), "places", "must be a whole number, 1 or more")
     is_listed = table.cells.index.duplicated(keep=False)
     table.refuse(is_listed & (stated > 1), "places", "must stand in a row with one machine, not a list")
-    if not table.is_settled("places"):
-        table.refuse(stated > _MAX_GUESSED, "places", "could also be hours, a mass or pieces")
     return table.common_values("places", stated, machine, "for a machine").fillna(1).to_numpy()

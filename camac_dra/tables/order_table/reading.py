@@ -8,13 +8,21 @@ from typing import NamedTuple
 import numpy as np
 import pandas as pd
 
+from camac_dra.tables.order_table import doubts
 from camac_dra.tables.order_table.dates import clear_placeholders, has_dates, read_dates, refuse_serial_dates
 from camac_dra.tables.order_table.durations import read_durations
-from camac_dra.tables.order_table.guesses import describe_weights, warn_of_guesses
-from camac_dra.tables.order_table.headings import MOMENTS, columns_flag, is_per_piece, is_total, listed
+from camac_dra.tables.order_table.headings import (
+    MOMENTS,
+    columns_flag,
+    is_per_piece,
+    is_total,
+    listed,
+    pieces_in,
+)
 from camac_dra.tables.order_table.lists import expand_lists
 from camac_dra.tables.order_table.options import DATE_OPTIONS, USE_ORDER_BOOK
 from camac_dra.tables.order_table.places import expand_places, read_places, seat_running
+from camac_dra.tables.order_table.progress import drop_finished
 from camac_dra.tables.order_table.state import (
     add_machine_state,
     add_running,
@@ -24,7 +32,7 @@ from camac_dra.tables.order_table.state import (
 )
 from camac_dra.tables.order_table.steps import continue_orders, read_steps
 from camac_dra.tables.order_table.table import OrderTable
-from camac_dra.tables.order_table.working_hours import twelve_hour_warnings
+from camac_dra.tables.order_table.working_hours import twelve_hour_doubts
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.timeline import Timeline
@@ -51,7 +59,12 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
         clear_placeholders(table, role)
     _ignore_needless_columns(table)
     continue_orders(table)
+    table.merge_spellings("order")
+    table.merge_spellings("family")
+    drop_finished(table)
+    doubts.doubt_unused_columns(table)
     source = expand_lists(table)
+    table.merge_spellings("machine")
     rows = pd.DataFrame({role: table.names(role) for role in ("order", "machine")})
     rows["instance"] = table.names("instance") if "instance" in table else default_instance
     order = rows.groupby(["instance", "order"], sort=False).ngroup().to_numpy()
@@ -69,7 +82,7 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
         table.note(_describe_setups(rows))
     if "weight" in table:
         rows["weight"] = table.numbers("weight", optional=True)
-        describe_weights(table, rows["weight"])
+        doubts.doubt_weights(table, rows["weight"].dropna())
     for role in (role for role in _IF_EMPTY if role in table):
         rows[role] = _order_values(table, role, rows[role], order)
     if "optimal_start" in table:
@@ -77,8 +90,10 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     if "best_known" in table:
         rows["best_known"] = _best_known(table, rows["instance"])
     rows = add_machine_state(table, rows, machines, unavailable_until)
-    if not table.options.plain:
-        warn_of_guesses(table, (rows["time"] == 0.0).to_numpy() & ~running)
+    doubts.doubt_predecessors(table, rows)
+    doubts.doubt_merged_rows(table, rows, source)
+    if table.options.limited and not table.options.live:
+        doubts.doubt_missing_work(table, rows, running)
     if "places" in table:
         rows = seat_running(rows.assign(places=read_places(table, rows)), running)
         rows = expand_places(add_running(table, rows, order, source))
@@ -93,6 +108,7 @@ def _ignore_needless_columns(table: OrderTable) -> None:
         "family": ("setup" not in table, "there are no set-up times"),
         "weight": ("due" not in table, "there are no due dates"),
         "quantity": (is_total(table.headings["time"]), "the times are totals"),
+        "base_quantity": (is_total(table.headings["time"]), "the times are totals"),
         "best_known": ("due" in table, "the makespan is not the goal when there are due dates"),
         "places": (table.options.live, "a running shop must name each place as a machine"),
         "optimal_start": (not table.options.plain, "it describes a plain job shop"),
@@ -135,37 +151,39 @@ def _read_times(
         table.note(f"The values of {names} count from time 0{in_unit}.")
     if not has_timeline:
         return columns, unit, None
-    dates, timeline = read_dates(table, dated, unit)
-    for warning in twelve_hour_warnings(table.options.hours or ""):
-        table.warn(warning)
+    table.doubts += twelve_hour_doubts(table.options.hours or "")
+    dates, timeline = {role: np.full(len(source.cells), np.nan) for role, source in dated.items()}, None
+    with table.deferring():
+        dates, timeline = read_dates(table, dated, unit)
     return columns | dates, unit, timeline
 
 
 def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
-    """Return each row's number of pieces (O,). It may change along a route, as with scrap."""
-    time = shown(table.headings["time"])
+    """Return the factor (O,) on each row's time. The quantity may change along a route, as with scrap."""
+    time = table.headings["time"]
     if "quantity" not in table:
-        if is_per_piece(table.headings["time"]):
-            say = table.note if table.is_named("quantity") else table.warn
-            say(
-                f"No quantity is read, so {time} is taken as the time for the whole order. To multiply it, "
-                f"pass {columns_flag('quantity')}HEADING; to confirm, {columns_flag('quantity')}."
-            )
+        is_cycle = "cycle" in time.casefold() and not table.unused_headings()
+        if is_per_piece(time) and not (is_cycle or table.rival_cells("quantity")):
+            readings = {"HEADING": "to multiply it", "": "if it is the time for the whole order"}
+            table.ask("quantity", f"{shown(time)} has no quantity beside it", readings)
         return 1.0
     stated = pd.Series(table.numbers("quantity", optional=True))
     varies = stated.groupby(order).transform("nunique") > 1
     quantities = stated.fillna(stated.groupby(order).transform("first").mask(varies))
     table.refuse(quantities.isna(), "quantity", "must be given, unless the order's other rows agree on one")
     heading = table.headings["quantity"]
-    meaning = f"{time} is read as per piece, and is multiplied by {shown(heading)}"
-    remedy = f"if it is for the whole order, pass {columns_flag('quantity')}"
-    if is_per_piece(table.headings["time"]) or table.is_named("quantity"):
-        table.note(f"{meaning} ({remedy}).")
-    else:
-        table.warn(f"{meaning} ({remedy}; to confirm, {columns_flag('quantity', heading)}).")
+    base = np.full(len(order), float(pieces_in(time)))
+    if "base_quantity" in table:
+        base = np.nan_to_num(table.numbers("base_quantity", optional=True), nan=1.0)
+        table.refuse(base == 0.0, "base_quantity", "must be above 0")
+    elif not is_per_piece(time) and (quantities != 1.0).any():
+        question = f"{shown(time)} may be for one piece, or for all of {shown(heading)}"
+        table.ask("quantity", question, {heading: "for one piece", "": "for all"})
+    divisor = ", and divided by the number of pieces that it is for" * bool((base != 1.0).any())
+    table.note(f"{shown(time)} is multiplied by {shown(heading)}{divisor}.")
     if varies.any():
         table.note("this order's rows have different quantities, and each uses its own.", varies)
-    return quantities
+    return quantities / base
 
 
 def _describe_setups(rows: pd.DataFrame) -> str:
@@ -205,6 +223,8 @@ def _best_known(table: OrderTable, instance: pd.Series) -> pd.Series | float:
 def _note_unused_columns(table: OrderTable) -> None:
     if unused := table.unused_headings():
         table.note(f"Ignored columns: {listed(unused)}.")
+    if table.options.plain and table.rival_cells("due"):
+        table.note(f"This scenario reads no due dates. For them, {USE_ORDER_BOOK}.")
     check_unread_state(table, unused)
     priorities = [heading for heading in unused if "prio" in heading.casefold()]
     if priorities and "due" in table and "weight" not in table:

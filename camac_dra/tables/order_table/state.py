@@ -4,17 +4,18 @@ Shapes: O rows of operations, with one machine each; K rows that describe a mach
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.order_table.headings import columns_flag
+from camac_dra.tables.order_table.lists import stem
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.errors import TraceError, did_you_mean
 from camac_dra.utils.schema.base import shown
 
-_YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
+YES = r"yes|y|true|t|x|1(?:[.,]0+)?|running|ja|j|wahr|✓|✔"
 NOT_RUNNING = r"|no|n|false|f|0(?:[.,]0+)?|none|nein|falsch"
 _STOP_BEGINS = r"(?i)(down|unavailable|maintenance|stop|blocked).*(from|since|start|begin)|^(from|since)$"
 
@@ -61,7 +62,7 @@ def add_machine_state(
     machine, distinct = _keys(stated).factorize()
     _, first = np.unique(machine, return_index=True)
     of_rows = pd.Index(distinct).get_indexer(_keys(rows))  # (O,) or -1
-    _note_unused_machines(machines, stated, ~np.isin(machine, of_rows), rows)
+    _check_unused_machines(machines, stated["machine"], ~np.isin(machine, of_rows), until, rows)
     columns = {}
     if until is not None:
         times = pd.Series(np.maximum(until, 0.0))
@@ -70,7 +71,6 @@ def add_machine_state(
         names = machines.cells["family"].reset_index(drop=True)
         names = names.mask((names == "") | (machines.cells["order"] != "").to_numpy())
         columns["machine_family"] = machines.common_values("family", names, machine, "for a machine")
-        _note_misspelt_family(machines, names, rows["family"].unique().tolist())
     return rows.assign(
         **{name: np.append(column.to_numpy()[first], np.nan)[of_rows] for name, column in columns.items()}
     )
@@ -106,7 +106,7 @@ def running_marks(table: OrderTable) -> np.ndarray:
     if "running" not in table:
         return np.zeros(len(table.cells), bool)
     cells = table.cells["running"].str.lower()
-    running = cells.str.fullmatch(_YES).to_numpy(bool)
+    running = cells.str.fullmatch(YES).to_numpy(bool)
     rule = f"must be yes, no or empty (to leave the column out, pass {columns_flag('running')})"
     table.refuse(~running & ~cells.str.fullmatch(NOT_RUNNING).to_numpy(bool), "running", rule)
     return running
@@ -129,30 +129,32 @@ def _refuse_second(table: OrderTable, running: np.ndarray, group: np.ndarray, ow
         table.refuse(is_second, "running", f"must mark only one operation of {owner} ({first} is marked too)")
 
 
-def _note_unused_machines(
-    machines: OrderTable, stated: pd.DataFrame, is_unused: np.ndarray, rows: pd.DataFrame
+def _check_unused_machines(
+    machines: OrderTable,
+    names: pd.Series,
+    is_unused: np.ndarray,
+    until: np.ndarray | None,
+    rows: pd.DataFrame,
 ) -> None:
-    is_list = is_unused & stated["machine"].str.contains("[|;]")
+    """Doubt the stop of a machine that no order uses, unless it is numbered like one that is in use."""
+    is_list = is_unused & names.str.contains("[|;]")
     machines.refuse(is_list, "machine", "must be a single machine in a row without an order")
-    if is_unused.any():
-        name, instance = stated.loc[is_unused, ["machine", "instance"]].iloc[0]
-        hint = _suggestion(name, set(rows["machine"][rows["instance"] == instance]))
-        others = f", as are {is_unused.sum() - 1:,} more like it" if is_unused.sum() > 1 else ""
-        machines.warn(f"no order uses {shown(name)}, so its row is ignored{others}.{hint}", is_unused)
-
-
-def _note_misspelt_family(machines: OrderTable, names: pd.Series, known: Collection[str]) -> None:
-    is_unknown = names.notna() & ~names.isin(known)
-    if is_unknown.any() and (hint := _suggestion(names[is_unknown].iloc[0], known)):
-        machines.warn(
-            f"no operation has the family {machines.example('family', is_unknown)}.{hint}", is_unknown
+    if not is_unused.any():
+        return
+    machines.note(
+        f"no order uses {machines.example('machine', is_unused)}, so its row is ignored.", is_unused
+    )
+    known = rows["machine"].unique().tolist()
+    is_sibling = names.map(stem).isin([stem(name) for name in known if name != stem(name)]) & (
+        names != names.map(stem)
+    )
+    if (
+        until is not None
+        and (is_odd := is_unused & ~is_sibling & (until > 0)).any()
+        and not machines.options.live
+    ):
+        name = names[is_odd].iloc[0]
+        question = (
+            f"{shown(name)} is stopped, but no order uses it.{did_you_mean(name, known)} Correct the name"
         )
-
-
-def _suggestion(name: str, known: Collection[str]) -> str:
-    """Suggest a similar name with the same numbers, since "saw 3" is no misspelling of "saw 2"."""
-    return did_you_mean(name, sorted(other for other in known if _numbers(other) == _numbers(name)))
-
-
-def _numbers(name: str) -> list[str]:
-    return re.findall(r"[1-9]\d*", name)
+        machines.ask("machine", question, {machines.headings["machine"]: "if it is right"}, is_odd)

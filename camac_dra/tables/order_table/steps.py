@@ -10,11 +10,9 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.texts import floats
-from camac_dra.tables.order_table.guesses import warn_of_merged_rows
-from camac_dra.tables.order_table.headings import columns_flag, role_of
+from camac_dra.tables.order_table.headings import columns_flag
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable, narrowed
-from camac_dra.utils.schema.base import shown
 
 _CODE = r"(?:[^\W\d]+\.? )?\S*\d[A-Za-z.]?"  # 10, 10A, "Op 10" or "J1-2", but not "3D inspection"
 _DITTO_MARKS = ('"', "\u3003")
@@ -37,13 +35,12 @@ def continue_orders(table: OrderTable) -> None:
     steps = narrowed(cells["step"]) if "step" in table else pd.Series("", cells.index)
     rise = pd.Series(floats(steps.str.replace(r"^\D+", "", regex=True)), cells.index).diff()
     table.refuse(is_continued & (rise < 0), "order", "must not be empty where the steps begin again")
-    message = "a row without an order continues the order above it."
-    if (is_doubtful := is_continued & ~(rise > 0)).any():
-        table.warn(
-            f"{message} If it is another order, name it in {shown(table.headings['order'])}.", is_doubtful
-        )
-    else:
-        table.note(message, is_continued)
+    named = cells["order"][cells["order"] != ""]
+    is_layout = not named.duplicated().any() and 4 * is_continued.sum() >= len(cells)  # each is named once
+    if (is_doubtful := is_continued & ~(rise > 0) & (table.cells["order"] == "")).any() and not is_layout:
+        readings = {table.headings["order"]: "if it continues the order above it"}
+        table.ask("order", "this row has no order. Name it", readings, is_doubtful)
+    table.note("a row without an order continues the order above it.", is_continued)
     names = {role: cells[role] for role in ("instance", "order") if role in table}
     filled = {role: column.mask(is_continued & (column == "")).ffill() for role, column in names.items()}
     table.replace_cells(cells.assign(**filled))
@@ -67,24 +64,10 @@ def read_steps(table: OrderTable, order: np.ndarray, source: np.ndarray) -> dict
         table.note("There are no steps, so each order's rows are its route, from top to bottom.")
         return {"rank": source}
     if _repeats(order).any() and np.array_equal(_repeats(order), _repeats(order, rank)):
-        _refuse_rival_column(table, _repeats(order) & ~_repeats(source))
         table.note(
             "Each order runs on only one of its machines. A route needs a row and a step per operation."
         )
-    if (is_merged := _repeats(order, rank) & ~_repeats(source)).any():
-        warn_of_merged_rows(table, pd.MultiIndex.from_arrays([order, rank]).factorize()[0], is_merged)
     return {"rank": rank, "step": step}
-
-
-def _refuse_rival_column(table: OrderTable, repeated: np.ndarray) -> None:
-    """Refuse the ``repeated`` (O,) steps of one-step orders if another column may hold their routes."""
-    rivals = [heading for heading in table.unused_headings() if role_of(heading, table.options) == "step"]
-    if rivals and "step" in table and not table.is_named("step"):
-        remedy = (
-            f"if {shown(rivals[0])} gives the route, pass {columns_flag('step', rivals[0])}; if all rows are "
-            f"alternatives, pass {columns_flag('step', table.headings['step'])}"
-        )
-        table.refuse(repeated, "step", f"never changes within an order ({remedy})")
 
 
 def _ranks_and_names(
@@ -109,8 +92,10 @@ def _plain_ranks(table: OrderTable, order: np.ndarray, source: np.ndarray) -> np
     fallback = "so each order's rows are its route, from top to bottom"
     if (rank := _step_numbers(steps, order)) is None:
         if (repeated := _repeats(_named_steps(table, order, source)[0]) & (steps != "")).any():
-            step = table.example("step", repeated)
-            table.warn(f"{step} runs again on another machine. For alternatives, {USE_ORDER_BOOK}.", repeated)
+            question = (
+                f"{table.example('step', repeated)} may have alternative machines. For that, {USE_ORDER_BOOK}"
+            )
+            table.ask("step", question, {"": "to run every row in turn"}, repeated)
         table.ignore("step", f"it does not number every row, {fallback}")
         return source
     for rule, wrong in _numbering_faults(table, order, rank).items():

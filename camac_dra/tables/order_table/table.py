@@ -5,7 +5,9 @@ Shapes: J rows.
 
 import copy
 import re
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from functools import partial
 from typing import Any, Self
 
@@ -16,28 +18,19 @@ import pyarrow.compute as pc
 
 from camac_dra.tables.columns import MISSING_TEXTS
 from camac_dra.tables.order_table import headings
-from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.tables.order_table.options import STATE, ReadOptions
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular import decimals
 from camac_dra.utils.tabular.header import Header, find_header_with, folded
-from camac_dra.utils.tabular.layout import plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
-_OF_MACHINES = (
-    "instance",
-    "machine",
-    "family",
-    "unavailable_until",
-    "unit",
-    "running",
-    "best_known",
-    "places",
-)
+_OF_MACHINES = ("instance", "machine", "family", "unit", "best_known", "places", "status", *STATE)
+_GAPS = r"(?<!\d)[_.]|[_.](?!\d)"  # in a folded name; 1-11 and 11-1 still differ
 _NARROW = {code + 0xFEE0: code for code in range(ord("!"), ord("~") + 1)}
-_NUMERIC = ("time", "setup", "quantity", "weight", "places", *headings.MOMENTS)
+_NUMERIC = ("time", "setup", "quantity", "base_quantity", "weight", "places", *headings.MOMENTS)
 _NO_END = ("?", "unavailable", "not available")  # in unavailable_until, these do not mean "available"
 
 
@@ -49,17 +42,20 @@ class OrderTable(Trace):
         machine_cells: the same for the rows without an order, which describe their machine.
         headings: the heading of each role in use.
         notes: sentences for the user on how the table is read.
-        warnings: the notes on guesses that may change the work or the verdict.
+        doubts: sentences on second readings that would change the plan, each with its remedy.
+        faults: errors that were put off, so that one refusal can list them with the doubts.
     """
+
+    machine_cells: pd.DataFrame
 
     def __init__(self, path: str, file: TextFile, options: ReadOptions) -> None:
         """Read the columns that have a role. Optional ones that are empty are left out."""
         self.path = path
         self.options = options
-        self.notes: list[str] = []
-        self.warnings: list[str] = []
+        self.doubts: list[str] = []  # `Trace` adds the notes on the layout, which are no doubts
         super().__init__(path, headings.REQUIRED, file=file)
-        self.warnings = [note for note in file.notes if "--sheet" in note and options.sheet is None]
+        self.notes = [*file.notes, *self._header.notes, *self._matching.notes]
+        self.doubts, self.faults = [], list(self._matching.ties)
         self.separator = self._header.separator
         self._names = self._header.names
         indices = self._matching.indices
@@ -92,27 +88,46 @@ class OrderTable(Trace):
         self.notes.append(message)
 
     def warn(self, message: str, rows: Any = None) -> None:
-        """Add a `note` that is also one of the ``warnings``."""
-        self.note(message, rows)
-        self.warnings.append(self.notes[-1])
+        """Add one of the ``doubts``, with the first line that is marked in ``rows`` (J,), if given."""
+        self.doubts.append(f"{self.path}{'' if rows is None else f', {self.line(rows)}'}: {message}")
+
+    def ask(
+        self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, *, always: bool = False
+    ) -> None:
+        """Add a doubt with an option for each of the ``readings``, which give the effect of each heading.
+
+        It is only a note if ``--columns`` names the role, unless it ``always`` holds.
+        """
+        if self.is_named(role) and not always:
+            self.note(f"{question.partition('. ')[0]}, but --columns settles it.", rows)
+        else:
+            flags = (f"{headings.columns_flag(role, name)} {effect}" for name, effect in readings.items())
+            joint = ", or pass" if ". " in question else ". Pass"  # a second sentence is another remedy
+            self.warn(f"{question}{joint} {', or '.join(flags)}.", rows)
+
+    @contextmanager
+    def deferring(self) -> Iterator[None]:
+        """Add a `TraceError` to the ``faults``, except in a running shop, which sets its rows aside."""
+        try:
+            yield
+        except TraceError as error:
+            if self.options.live:
+                raise
+            self.faults.append(str(error))
 
     def ignore(self, role: str, reason: str) -> None:
-        """Stop using a column, and note the reason. It is a warning if ``--columns`` names the column."""
-        say = self.warn if self.is_named(role) else self.note
-        say(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
+        """Stop using a column, and note the reason."""
+        self.note(f"{shown(self.headings.pop(role))} is ignored, because {reason}.")
 
     def is_named(self, role: str) -> bool:
         """Return whether ``--columns`` gives ``role`` a heading, or omits it."""
         return role in dict(self.options.columns)
 
-    def is_settled(self, role: str) -> bool:
-        """Return whether a column's role is no guess: it is the heading itself, or ``--columns`` gives it."""
-        return self.headings[role] == role or self.is_named(role)
-
-    def rival_cells(self, role: str) -> dict[str, pd.Series]:
-        """Return the unused columns (J,) whose headings suggest ``role``, by heading."""
-        rivals = (index for index, suggested in self._matching.rivals.items() if suggested == role)
-        return {self._names[index]: self._rival_cells[index].loc[self.cells.index] for index in rivals}
+    def rival_cells(self, *roles: str) -> dict[str, pd.Series]:
+        """Return the unused columns (J,) by heading: those that suggest one of the ``roles``, or else all."""
+        rivals = (index for index, role in self._matching.rivals.items() if role in roles or not roles)
+        columns = {self._names[index]: self._rival_cells[index].loc[self.cells.index] for index in rivals}
+        return {name: cells.mask(_is_missing(cells, ""), "") for name, cells in columns.items()}
 
     def line(self, rows: Any) -> str:
         """Name the first line that is marked in ``rows`` (J,), as in "line 7"."""
@@ -123,19 +138,32 @@ class OrderTable(Trace):
         return shown(self.cells[role].iloc[int(np.argmax(rows))])
 
     def names(self, role: str, optional: bool = False) -> np.ndarray:
-        """Return a column of names (J,), and warn if two differ invisibly, as by a no-break space."""
-        names = self.text(role, optional)
+        """Return a column of names (J,)."""
+        names = self.cells[role]
+        self.refuse((names == "") & (not optional), role, "must not be empty")
         if not self.options.plain:
-            marks = [name for name in names.categories if re.fullmatch(_MISSING_NAME, name)]
-            self.refuse(names.isin(marks), role, "must be a name, and not a mark for a missing value")
-        seen: dict[str, str] = {}
-        for name in names.categories:
-            twin = seen.setdefault(plain_heading(name), name)
-            if twin != name:
-                rule = "which look alike but are treated as different names"
-                self.warn(f"{role} has {twin!a} and {name!a}, {rule}.", names == name)
-                break
+            rule = "must be a name, and not a mark for a missing value"
+            self.refuse(names.str.fullmatch(_MISSING_NAME), role, rule)
         return names.to_numpy()
+
+    def merge_spellings(self, role: str) -> None:
+        """Give names that differ only in case, spaces, hyphens or dots their most frequent spelling.
+
+        Orders, and any names of a running shop, are identifiers, so they are doubted instead.
+        """
+        if role not in self:
+            return
+        first: dict[str, str] = {}
+        names = dict(Counter(self.cells[role].tolist() + self.machine_cells[role].tolist()).most_common())
+        usual = {name: first.setdefault(re.sub(_GAPS, "", folded(name)) or name, name) for name in names}
+        if twins := next(([name, other] for other, name in usual.items() if name != other), None):
+            spellings = f"{shown(self.headings[role])} has {twins[0]!a} and {twins[1]!a}"
+            if role == "order" or self.options.live:
+                self.ask(role, f"{spellings}. Spell them alike", {self.headings[role]: "if they differ"})
+            else:
+                self.note(f"{spellings}, which are read as one {role}.")
+                self.machine_cells = self.machine_cells.assign(**{role: self.machine_cells[role].map(usual)})
+                self.replace_cells(self.cells.assign(**{role: self.cells[role].map(usual)}))
 
     def numbers_or_nan(self, role: str) -> np.ndarray:
         """Return a column (J,) of numbers, with NaN for all other cells."""
@@ -160,8 +188,7 @@ class OrderTable(Trace):
 
     def unused_headings(self) -> list[str]:
         """Return the headings of the columns that have no role."""
-        known = {*self._matching.indices.values(), *self._matching.unsupported}
-        return [name for index, name in enumerate(self._names) if name and index not in known]
+        return [self._names[index] for index in self._matching.rivals]
 
     def _use_cells(self, cells: pd.DataFrame) -> None:
         """Set the headings, the rows of operations and those of machines, given the text of each role."""
@@ -169,6 +196,9 @@ class OrderTable(Trace):
         self.headings = {
             role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
         }
+        for role, name in self.options.columns:  # which may add a unit
+            if name and headings.unit_in(name) and folded(name) != folded(self.headings[role]):
+                self.headings[role] = name
         optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]
         cells = cells.assign(**{role: narrowed(cells[role]) for role in _NUMERIC if role in indices})
         is_missing = {role: _is_missing(cells[role], role) for role in indices}
@@ -182,7 +212,7 @@ class OrderTable(Trace):
         self.machine_cells = cells[is_machine].assign(order="")
         self.replace_cells(cells[~is_machine])
         for role in optional:
-            if is_missing[role][~is_machine | (role in (*headings.STATE, "places"))].all():
+            if is_missing[role][~is_machine | (role in (*STATE, "places"))].all():
                 self.ignore(role, "it is empty")
 
     def _header_in(self, head: str, required: Sequence[str]) -> Header | None:
@@ -194,12 +224,14 @@ class OrderTable(Trace):
             self._matching = headings.match_columns(place, self._header.names, self.options)
         except TraceError as error:  # the orders may be on another sheet
             raise TraceError(" ".join([str(error), *self._file.notes])) from None
-        self.notes += self._matching.notes
 
     def _decimal_of(self, column: str) -> decimals.Choice:
         cells = self.cells[column]
         numbers = cells[cells.str.fullmatch(decimals.NUMBER)]
-        return self._decimal_rule.choose(decimals.Clues().add(pa.array(numbers)))
+        choice = self._decimal_rule.choose(decimals.Clues().add(pa.array(numbers)))
+        is_usual = column == "quantity" or (self.separator, choice.sign) == (",", ".")  # to have thousands
+        is_clear = is_usual and not choice.unfounded and choice.sign not in choice.doubtful
+        return decimals.Choice(choice.sign) if is_clear else choice
 
     def _label(self, column: str) -> str:
         heading = self.headings[column]

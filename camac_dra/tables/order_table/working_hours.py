@@ -62,19 +62,20 @@ def parse_hours(text: str) -> tuple[Shift, ...]:
     return tuple(shifts)
 
 
-def twelve_hour_warnings(text: str) -> Iterator[str]:
-    """Yield a warning for each night shift in valid hours that is a day shift on the 12-hour clock."""
+def twelve_hour_doubts(text: str) -> Iterator[str]:
+    """Yield a doubt for each night shift in valid hours that is a day shift on the 12-hour clock."""
     for word in dict.fromkeys(_words_of_hours(text)):
         if found := re.fullmatch(_TIMES, word):
             start, end = _start_and_end(found)
             is_long = start < 13 * _HOUR and DAY + _HOUR <= end < 1.5 * DAY
+            is_long &= start > 6 * _HOUR or not found[3].startswith("0")  # 06:00-02:00 is two shifts
             is_early = _HOUR <= start < 5 * _HOUR and end < DAY / 2 and not word.startswith("0")
             if is_long or is_early:
                 by_day = (start + DAY // 2 if is_early else start, (end + DAY // 2) % DAY)
                 times = "-".join(f"{each // _HOUR:02}:{each % _HOUR // 60:02}" for each in by_day)
                 yield (
                     f"--hours uses the 24-hour clock, so {word} is a shift of {(end - start) / _HOUR:.3g} h "
-                    f"that works at night. For the afternoon, write {times}; to confirm, split it in two."
+                    f"that works at night. For the afternoon, write {times}; for the night, split it in two."
                 )
 
 

@@ -124,7 +124,6 @@ def test_a_warning_is_shown_once_and_beside_the_verdict():
     screen = command("schedule", "orders.csv", "--output", "plan.csv", "--effort", 0)
     plan = schedule_orders("orders.csv", effort=0)
     (warning,) = plan.warnings
-    assert warning in plan.notes
     assert warning in plan.summary()
     page = unescape(Path("plan.html").read_text("utf-8"))
     assert screen.count(warning) == page.count(warning) == 1
@@ -143,7 +142,8 @@ def test_the_screen_lists_the_busiest_machines_and_the_page_all():
 
 def test_columns_that_cannot_be_followed_are_explained(capsys):
     Path("orders.csv").write_text("order,machine,time,Status\na,saw,1,Completed\n")
-    assert "planned in full, whatever 'Status' says" in command("schedule", "orders.csv", "--output", "a.csv")
+    assert main(["schedule", "orders.csv", "--output", "a.csv"]) == 2
+    assert "'Status' marks every row as finished" in capsys.readouterr().err
     Path("orders.csv").write_text("order,machine,time,Down from,Down until\na,saw,1,,\n,saw,,50,60\n")
     assert main(["schedule", "orders.csv", "--output", "b.csv"]) == 2
     assert "'Down from' is not supported" in capsys.readouterr().err

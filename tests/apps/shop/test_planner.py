@@ -110,7 +110,7 @@ def test_a_plan_computed_by_hand():
 def test_a_last_step_without_time_ends_with_the_shift_in_the_zone_of_now():
     orders = pd.DataFrame({"order": "a", "machine": ["saw", "check", "pack"], "hours": [26, 0, 0]})
     now = pd.Timestamp("2024-03-29T12:00", tz="Europe/Berlin")
-    plan = schedule_orders(orders, effort=0, now=now, hours="Mon-Fri 06:00-22:00")
+    plan = schedule_orders(orders, effort=0, now=now, hours="Mon-Fri 06:00-22:00", columns={"time": "hours"})
     assert set(plan.table()["end"].astype(str)) == {"2024-04-01 22:00:00+02:00"}
     assert "2 Apr 2024" not in plan.page()
 
@@ -140,7 +140,7 @@ def test_the_page_shows_the_tables_own_due_dates(calendar):
 
 
 def test_a_running_operations_time_is_for_all_pieces():
-    orders = pd.DataFrame({"order": "a", "machine": ["saw", "mill"], "time": [7, 2], "quantity": [10, None]})
+    orders = pd.DataFrame({"order": "a", "machine": ["saw", "mill"], "unit time": [7, 2], "qty": [10, None]})
     assert schedule_orders(orders.assign(running=[1, 0]), effort=0).table()["end"].tolist() == [7, 27]
 
 
@@ -182,7 +182,7 @@ def test_a_stopped_machine_that_is_not_needed_leaves_the_search_unchanged():
     spare = orders[orders["running"].isna()].iloc[:1].assign(machine="laser", time=900)
     ends = [
         schedule_orders(
-            pd.concat([orders, spare.assign(unavailable_until=stop)]), effort=0.2
+            pd.concat([orders, spare.assign(unavailable_until=stop)]), effort=0.2, columns={"step": "step"}
         ).schedule.makespan
         for stop in (0, 1000)
     ]
@@ -193,18 +193,21 @@ def test_neither_flow_time_nor_a_heavy_order_makes_an_order_late():
     """Running the long order last would save about 200 of flow time, for a tardiness of 1."""
     rows = [("long", "saw", 200, 219, 1), ("heavy", "mill", 1, 999, 1e6)]
     rows += [(f"short {n}", "saw", 1, 999, 1) for n in range(20)]
-    orders = pd.DataFrame(rows, columns=["order", "machine", "time", "due", "weight"])
+    orders = pd.DataFrame(rows, columns=["order", "machine", "time", "due", "tardiness weight"])
     shop = schedule_orders(orders, effort=0).schedule.shop
     starts = np.array([20, 0, *range(20)], float)
     start = Schedule(shop, np.column_stack([starts, starts + shop.time]))
     assert (start.weighted_tardiness, improved(start, 0.2).weighted_tardiness) == (1, 0)
 
 
-def test_a_runs_calendar_is_not_dropped_silently(monkeypatch, caplog):
+def test_a_runs_calendar_is_not_dropped_silently(monkeypatch):
     agents = replace(load_agents(SHIPPED), options={"hours": "Tue 06:00-07:00", "sizes": [9]})
     monkeypatch.setattr("camac_dra.apps.shop.scheduling.checkpoint.load_agents", lambda *_, **__: agents)
-    schedule_orders(mid_shift(0), effort=0)
-    assert "is read without the stored --hours 'Tue 06:00-07:00'. Pass again" in caplog.text
+    orders = pd.DataFrame({"order": ["A"], "machine": ["saw"], "hours": [2]})
+    with pytest.raises(TraceError, match="trained with --hours 'Tue 06:00-07:00'"):
+        schedule_orders(orders, effort=0, now="2024-03-04")
+    assert schedule_orders(orders, effort=0).schedule.makespan == 2  # without dates, hours change nothing
+    assert schedule_orders(orders, effort=0, now="2024-03-04", hours="00:00-24:00").schedule.makespan == 2
 
 
 @pytest.fixture

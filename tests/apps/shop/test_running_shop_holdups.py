@@ -16,7 +16,7 @@ from camac_dra.deployment.plants import http_client
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.utils.errors import PlantError
+from camac_dra.utils.errors import PlantError, TraceError
 from examples.simpy_shop import random_orders
 from tests.apps.shop.test_running_shop import (
     RULE,
@@ -179,12 +179,9 @@ def test_a_shop_whose_clock_lets_nothing_start_is_named(state, reading, cause):
     assert holdup.endswith(cause)
 
 
-def test_a_guess_about_the_state_is_said_once_as_a_warning():
-    said = []
-    deploy_shop(
-        StuckShop([row("A", Remaining=2)]), ShopRequest(rule="edd", steps=3, interval=0.0), say=said.append
-    )
-    assert sum(line.startswith("Warning: 'Remaining' is ignored") for line in said) == 1
+def test_a_doubtful_first_state_is_refused():
+    with pytest.raises(TraceError, match="'Remaining' may be the time"):
+        deploy_shop(StuckShop([row("A", Remaining=2)]), ShopRequest(rule="edd", steps=3, interval=0.0))
 
 
 def test_no_order_is_blamed_while_the_shop_takes_no_message():

@@ -58,7 +58,7 @@ def _schedule(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         progress=sys.stderr,
         **order_flags(args, needs_data=False),
     )
-    print_sentences("Orders:", plan.routine_notes)
+    print_sentences("Orders:", plan.notes)
     print_sentences("Machines:", _workload_lines(plan.schedule))
     print_sentences("Result:", [plan.lateness(), *plan.findings()])
     for warning in plan.warnings:

@@ -1,6 +1,6 @@
 """Deploys the order book's agents, or one of its rules, in a running shop."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
@@ -10,6 +10,7 @@ from camac_dra.apps.shop.running_shop.deployment import ShopDeployment
 from camac_dra.apps.shop.running_shop.odd_rows import PartialState
 from camac_dra.apps.shop.running_shop.plant import RunningShop, open_shop
 from camac_dra.apps.shop.running_shop.report import ShopDeployed
+from camac_dra.apps.shop.running_shop.state import NAME, read_state
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deploy import Request, Session, load_agents
 from camac_dra.deployment.runtime.loop import Options
@@ -18,15 +19,12 @@ from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data
 from camac_dra.environment.scenarios.job_shop.order_book.baselines import TunedRule
 from camac_dra.environment.scenarios.job_shop.order_book.dynamics import OrderBook
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
-from camac_dra.environment.scenarios.job_shop.order_file import (
-    READING_OPTIONS,
-    labelled_notes,
-    warn_of_dropped_options,
-)
+from camac_dra.environment.scenarios.job_shop.order_file import refuse_dropped_options
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import ReadOptions
+from camac_dra.tables.orders import refuse_doubts
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
     CapabilityError,
@@ -119,12 +117,10 @@ def deploy_shop(
     common = request.for_runtime(shop if isinstance(shop, str) else "")  # an instance has no address
     config = config or _stored_config(request)
     check_scenario(config)
-    given = [*request.reading.given(READING_OPTIONS), "now", "sheet"]  # the last two cannot apply
-    warn_of_dropped_options("The shop's state", config.environment.held_out().dynamics.options, given)
     problem = fit_run_to_data(config.with_value("environment.dynamics.options", {}))  # without a run's files
     policy = _load_rule(request.rule, config) if request.rule else _load_bidders(problem, common, say)
     plant = open_shop(shop) if isinstance(shop, str) else shop
-    notes = _first_notes(plant, request.reading)
+    notes = _first_notes(plant, request.reading, config.environment.held_out().dynamics.options)
     for note in notes:
         say(note)
     with Session(problem, common, say) as session:
@@ -152,12 +148,16 @@ def check_scenario(config: Config) -> None:
         )
 
 
-def _first_notes(plant: RunningShop, reading: ReadOptions) -> tuple[str, ...]:
-    """Return the notes on the shop's first state. Raise `TraceError` if none of its orders is readable."""
-    first = PartialState(_first_state(plant), reading)
+def _first_notes(plant: RunningShop, reading: ReadOptions, stored: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the notes on the shop's first state. Raise `TraceError` if it is doubtful or unreadable."""
+    document = _first_state(plant)
+    first = PartialState(document, reading)
     if first.orders and first.state.shop is None:
         raise TraceError(next(iter(first.orders.values())))
-    return labelled_notes(first.state.notes, first.state.warnings)
+    refuse_doubts(first.state.doubts)
+    # An empty shop cannot show that an option has no effect.
+    refuse_dropped_options(NAME, stored, reading, lambda each: read_state(document, each).shop or each)
+    return first.state.notes
 
 
 def _stored_config(request: ShopRequest) -> Config:

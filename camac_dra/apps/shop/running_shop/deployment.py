@@ -33,7 +33,6 @@ from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
-from camac_dra.environment.scenarios.job_shop.order_file import labelled_notes
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils.errors import CamacError, PlantError, TraceError
 from camac_dra.utils.reporting.reports import escape_csv_cell
@@ -142,7 +141,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
             self._totals["malformed"] += 1
         if readable.state.shop is not None:
             self._totals["readable"] += 1
-        self._announce(labelled_notes(readable.state.notes, readable.state.warnings))
+        self._announce([*readable.state.notes, *(f"Warning: {each}" for each in readable.state.doubts)])
         self._open_orders = readable.state.num_orders + len(readable.orders)
         state = self._watch.review(readable)
         self._warn(self._watch.faults)

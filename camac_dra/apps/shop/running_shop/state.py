@@ -58,7 +58,7 @@ class ShopState:
     shop: Shop | None = None  # None if there are no orders
     operations: Sequence[Operation] = ()  # (O,)
     notes: tuple[str, ...] = ()  # sentences on how the table was read
-    warnings: tuple[str, ...] = ()  # the notes on guesses that may change the work
+    doubts: tuple[str, ...] = ()  # second readings that would change the work
 
     @property
     def num_orders(self) -> int:
@@ -211,7 +211,7 @@ def _read_columns(
         raise TraceError(f"{NAME}: must describe one shop, but has {len(orders.shops)} instances")
     (shop,) = orders.shops
     notes = (orders.layout, *orders.notes)
-    return ShopState(now, shop, _operations(shop, cells), notes, orders.warnings)
+    return ShopState(now, shop, _operations(shop, cells), notes, orders.doubts)
 
 
 def _as_texts(role: str, cells: Mapping[int, Any]) -> list[str]:

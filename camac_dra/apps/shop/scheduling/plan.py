@@ -33,29 +33,17 @@ class Plan:
         rules: each dispatching rule's schedule by name, beginning with the textbook one.
         from_rule: the search's result from the best of those.
         from_agents: its result from the best pass of the agents.
-        notes: sentences on how the table was read, including the ``table_warnings``.
-        caveats: warnings about the agents.
+        notes: sentences on how the table was read.
+        warnings: reasons to doubt the plan, from the table and from the agents.
         inputs: the files that `write` must not replace.
-        table_warnings: the notes on guesses that may change the work or the verdict.
     """
 
     rules: Mapping[str, Schedule]
     from_rule: Schedule
     from_agents: Schedule
     notes: tuple[str, ...] = ()
-    caveats: tuple[str, ...] = ()
+    warnings: tuple[str, ...] = ()
     inputs: tuple[str, ...] = ()
-    table_warnings: tuple[str, ...] = ()
-
-    @property
-    def warnings(self) -> tuple[str, ...]:
-        """All reasons to doubt the plan: the ``table_warnings``, and then the ``caveats``."""
-        return (*self.table_warnings, *self.caveats)
-
-    @property
-    def routine_notes(self) -> tuple[str, ...]:
-        """The ``notes`` that are not warnings."""
-        return tuple(note for note in self.notes if note not in self.table_warnings)
 
     @property
     def schedule(self) -> Schedule:
@@ -111,13 +99,13 @@ class Plan:
         return [self._gain(), self._contribution()]
 
     def summary(self) -> list[str]:
-        """Return the `findings`, and then the `warnings`."""
+        """Return the `findings`, and then the ``warnings``."""
         return [*self.findings(), *self.warnings]
 
     def page(self) -> str:
         """Return a self-contained HTML page with the Gantt chart, and a printable list per machine."""
         title = f"Plan for {self.schedule.shop.name}"
-        return plan_page(self.schedule, title, self.findings(), self.routine_notes, self.warnings)
+        return plan_page(self.schedule, title, self.findings(), self.notes, self.warnings)
 
     def write(self, path: StrPath) -> Path:
         """Write the `table` as CSV and the `page` beside it, both or neither, and return the page's path.

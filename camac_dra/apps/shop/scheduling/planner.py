@@ -18,10 +18,9 @@ from camac_dra.apps.shop.scheduling.passes import Agents, agent_passes, rule_pas
 from camac_dra.apps.shop.scheduling.plan import Plan
 from camac_dra.apps.shop.scheduling.search import cost, improved, retimed
 from camac_dra.environment.scenarios.job_shop.order_file import (
-    READING_OPTIONS,
     reading_notes,
     reading_warnings,
-    warn_of_dropped_options,
+    refuse_dropped_options,
 )
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.orders import Orders, read_order_frame, read_orders
@@ -76,7 +75,7 @@ def schedule_orders(
         progress: a stream such as ``sys.stderr``, which gets a progress bar if planning takes seconds.
 
     Raises:
-        TraceError: the table is malformed or too large, or an option does not fit it.
+        TraceError: the table is malformed, doubtful or too large, or an option does not fit it.
         ConfigurationError: ``effort`` or ``instance`` is invalid.
         CheckpointError, CapabilityError: the checkpoint holds no agents for this shop.
     """
@@ -100,13 +99,13 @@ def schedule_orders(
     from camac_dra.apps.shop.scheduling.checkpoint import load_agents
 
     agents = load_agents(DEFAULT_CHECKPOINT if checkpoint is None else checkpoint, trust=trust)
-    warn_of_dropped_options(source, agents.options, options.given(READING_OPTIONS))
+    refuse_dropped_options(source, agents.options, options, lambda each: _read_table(orders, each)[1].shops)
     with Screen(progress=progress).working(stages=2) as bar:
         plan = make_plan(shop, agents, float(effort), bar=bar)
     inputs = () if isinstance(orders, pd.DataFrame) else (os.path.abspath(orders),)
     table = replace(table, shops=(shop,))
-    notes, warnings = reading_notes(table, source), reading_warnings(table)
-    return replace(plan, notes=notes, table_warnings=warnings, inputs=inputs)
+    warnings = (*reading_warnings(table), *plan.warnings)
+    return replace(plan, notes=reading_notes(table, source), warnings=warnings, inputs=inputs)
 
 
 def make_plan(
@@ -122,7 +121,7 @@ def make_plan(
     rule_search = in_thread(partial(improved, min(rules.values(), key=cost), effort, seed))
     is_blind = agents.plain and any(field is not None for field in (shop.due, shop.release, shop.setup))
     caveats = (*agents.caveats, *[_BLIND_AGENTS] * is_blind)
-    return Plan(rules, rule_search.result(), agents_search.result(), caveats=caveats)
+    return Plan(rules, rule_search.result(), agents_search.result(), warnings=caveats)
 
 
 def best_passes(

@@ -1,6 +1,8 @@
 """The options that select a file of orders, and say how to read it."""
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+import pickle
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from datetime import date
 from pathlib import Path
@@ -9,12 +11,13 @@ from typing import Annotated, Any, ClassVar, Self
 import numpy as np
 from pydantic import BeforeValidator, Field
 
+from camac_dra.tables.order_table.headings import columns_flag
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import DATE_OPTIONS, ReadOptions
 from camac_dra.tables.orders import Orders, read_orders, select_shops
 from camac_dra.utils import shell
-from camac_dra.utils.config.validation import checked, warn_once
-from camac_dra.utils.errors import escape_unprintable
+from camac_dra.utils.config.validation import checked
+from camac_dra.utils.errors import TraceError, escape_unprintable
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shop import Shop, tardiness
@@ -86,7 +89,7 @@ class OrderFile(Section):
 
     def invalid_reading_options(self) -> Iterator[tuple[str, str]]:
         """Report the options for reading the file that are malformed or have no effect here."""
-        return invalid_options(self._options())
+        return invalid_options(self.options())
 
     def read(self) -> tuple[Shop, ...]:
         """Return the selected shops, or none without a file. An unchanged file is parsed only once.
@@ -97,46 +100,58 @@ class OrderFile(Section):
         """
         if self.orders is None:
             return ()
-        return select_shops(read_orders(self.orders, self._options()).shops, self.instances, self.orders)
+        return select_shops(read_orders(self.orders, self.options()).shops, self.instances, self.orders)
 
     def notes(self) -> tuple[str, ...]:
         """Return plain sentences on what was read from a user's file, how, and what was ignored."""
         if self.orders is None or self.orders.startswith(BUILTIN):
             return ()
-        orders = read_orders(self.orders, self._options())
+        orders = read_orders(self.orders, self.options())
         orders = replace(orders, shops=select_shops(orders.shops, self.instances, self.orders))
         notes = reading_notes(orders, Path(self.orders).name, plain=self.plain)
-        return labelled_notes(notes, reading_warnings(orders))
+        return (*notes, *(f"Warning: {each}" for each in reading_warnings(orders)))
 
-    def _options(self) -> ReadOptions:
+    def options(self) -> ReadOptions:
+        """Return the reader's options, which are lenient so that stored runs open; see `check_data`."""
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
         return ReadOptions(
             columns,
             sheet=self.sheet,
             time_unit=self.time_unit,
             plain=self.plain,
+            history=getattr(self, "half", None) is not None,
+            lenient=True,
             **{name: getattr(self, name) for name in DATE_OPTIONS},
         )
 
 
-def warn_of_dropped_options(source: str, stored: Mapping[str, Any], given: Collection[str]) -> None:
-    """Warn if a run's ``stored`` scenario options say how to read a table, and are not ``given`` again."""
-    missing = set(READING_OPTIONS).difference(given)
-    if dropped := {name: value for name, value in stored.items() if value and name in missing}:
-        warn_once(
-            f"{source} is read without the stored {_as_arguments(dropped)}. Pass again what still applies."
+def refuse_dropped_options(
+    source: str, stored: Mapping[str, Any], options: ReadOptions, read: Callable[[ReadOptions], object]
+) -> None:
+    """Raise `TraceError` if a run's ``stored`` calendar or columns, which ``options`` lack, change a table.
+
+    ``read`` returns the table's shops. Stored options that do not fit the table are passed over.
+    """
+    options = replace(options, lenient=True)
+    trials = {
+        shell.join([f"--{name}", text]): replace(options, **{name: text})
+        for name in ("hours", "holidays", "time_zone")
+        if not options.given([name]) and (text := _dates_to_text(stored.get(name)))
+    }
+    for role, heading in (stored.get("columns") or {}).items():
+        if role not in dict(options.columns):
+            trials[columns_flag(role, heading)] = replace(
+                options, columns=(*options.columns, (role, heading or ""))
+            )
+    dropped = []
+    for flag, trial in trials.items():
+        with suppress(TraceError):
+            dropped += [flag] * (pickle.dumps(read(trial)) != pickle.dumps(read(options)))
+    if dropped:
+        raise TraceError(
+            f"{source}: the run was trained with {' '.join(dropped)}, which would change this table. Pass "
+            "that again, or the value that holds now, such as --hours 00:00-24:00"
         )
-
-
-def _as_arguments(options: Mapping[str, Any]) -> str:
-    words = []
-    for name, value in options.items():
-        if isinstance(value, Mapping):
-            parts = [f"{role}={heading or ''}" for role, heading in value.items()]
-        else:
-            parts = list(map(str, value if isinstance(value, list) else [value]))
-        words += [f"--{name}", ",".join(parts)]
-    return shell.join(words)
 
 
 def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[str, ...]:
@@ -145,22 +160,15 @@ def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[
     notes = [f"Read {_describe_size(shops)} from {source}.", orders.layout, *orders.notes]
     if not plain and all(shop.due is None for shop in shops):
         notes.append("There are no due dates.")
-    return tuple(map(escape_unprintable, [*notes, *_hopeless_warning(shops)]))
+    return tuple(map(escape_unprintable, notes))
 
 
 def reading_warnings(orders: Orders) -> tuple[str, ...]:
-    """Return those of the `reading_notes` whose guess may change the work or the verdict."""
-    return tuple(map(escape_unprintable, [*orders.warnings, *_hopeless_warning(orders.shops)]))
-
-
-def labelled_notes(notes: Sequence[str], warnings: Sequence[str]) -> tuple[str, ...]:
-    """Return the ``notes``, with those that are ``warnings`` last and marked as such."""
-    return (*(note for note in notes if note not in warnings), *(f"Warning: {each}" for each in warnings))
-
-
-def _hopeless_warning(shops: Sequence[Shop]) -> Iterator[str]:
-    if 2 * sum(map(_count_hopeless, shops)) > sum(len(shop.orders) for shop in shops):
-        yield "Most orders would be late even in an empty shop. Check the units and time 0."
+    """Return the doubts that a stored run's table has, and any sign of wrong units."""
+    warnings = list(orders.doubts)
+    if 2 * sum(map(_count_hopeless, orders.shops)) > sum(len(shop.orders) for shop in orders.shops):
+        warnings.append("Most orders would be late even in an empty shop. Check the units and time 0.")
+    return tuple(map(escape_unprintable, warnings))
 
 
 def _describe_size(shops: Sequence[Shop]) -> str:

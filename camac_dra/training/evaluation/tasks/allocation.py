@@ -75,8 +75,10 @@ class AllocationTask(Task):
         return env
 
     def check_new_run(self) -> None:
-        """Reject one-way links, over which these agents would hear each other in both directions."""
+        """Reject doubtful data, and one-way links, over which these agents would hear each other."""
         problem = self.config.environment
+        for each in (problem, problem.held_out()):
+            dynamics_class(each).check_data(each)
         if problem.topology == "graphml":
             from camac_dra.environment.graphs import check_two_way  # loads NetworkX
 

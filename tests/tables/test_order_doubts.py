@@ -1,9 +1,10 @@
-"""Tests that the reader of order tables warns of each guess that changes the work, and of nothing else."""
+"""Tests that the reader of order tables reads what is plain, and refuses what has two readings."""
 
 import io
 import random
 import re
 import shlex
+from dataclasses import replace
 from pathlib import Path
 
 import numpy as np
@@ -32,13 +33,17 @@ def read(text, flags=(), **options):
     orders = read_orders("week.csv", reading)
     of_frame = read_order_frame(pd.read_csv(io.StringIO(text)), reading)
     assert routes(of_frame.shops[0]) == routes(orders.shops[0])
-    assert len(of_frame.warnings) == len(orders.warnings)
-    assert set(orders.warnings) <= set(orders.notes)
     return orders
 
 
-def offered_flags(warning):
-    return [shlex.split(flag)[0] for flag in re.findall(r"--columns (\w+=(?:'[^']*'|\w*))", warning)]
+def refusal(text, flags=(), **options):
+    with pytest.raises(TraceError, match=r"week\.csv|--hours") as caught:
+        read(text, flags, **options)
+    return str(caught.value)
+
+
+def offered_flags(message):
+    return [shlex.split(flag)[0] for flag in re.findall(r"--columns (\w+=(?:'[^']*'|\w*))", message)]
 
 
 def work(orders):
@@ -47,7 +52,7 @@ def work(orders):
 
 
 @pytest.mark.parametrize(
-    ("text", "column", "guessed", "other"),
+    ("text", "column", "one", "other"),
     [
         ("Job,Seq,Machine,Minutes\nA,1,welder,480\nA,1,sewing,45", "Seq", 480, 525),
         ("Job,Operation,Machine,Minutes\nA,Cut,saw,5\nA,Cut,laser,7", "Operation", 5, 12),
@@ -56,6 +61,14 @@ def work(orders):
         ("Job,Machine,Time,Planned\nA,a,2,8", "Planned", 2, 8),
         ("order,machine,time,duration\nA,a,8,2", "duration", 8, 2),
         ("Job,Machine,Run time,Planned Qty\nA,a,3,400", "Planned Qty", 3, 1200),
+        ("Job,Op,Machine,Minutes\nA,1,M1,5\nA,1,M2,7\nB,1,M1,1", "Op", 6, 13),
+        ("order,Sequence,Operation,machine,time\nA,0,10,a,1\nA,0,20,b,2", "Operation", 1, 3),
+        ("order,step,Tätigkeit,machine,time\nA,1,Sägen,a,1\nA,1,Bohren,b,2", "Tätigkeit", 1, 3),
+        ("Job,Machine,Run hours,Setup\nA,a,2,30", "Setup", 2.5, 32),
+        ("Job,Machine,Cycle time,Qty\nA,a,1:30,2\nA,b,1 h,2", "Cycle time", 5, 123),
+        ("Job,Machine,Cycle time,Qty,Cavities\nA,a,1,8,4", "Cavities", 2, 8),
+        ("Job,Machine,Time,Zustand\nA,a,1,fertig\nA,b,2,offen", "Zustand", 2, 3),
+        ("Job,Machine,Time,Status\nA,a,1,Done\nA,b,2,In progress", "In progress", 2, 3),
         ("order,step,machine,time,line\nA,1,welder,480,1\nA,1,sewing,45,2", "step", 480, 525),
         ("Job,Machine,Run time,Start Qty\nA,a,3,\uff14", "Start Qty", 3, 12),
         ("Job,Machine,Run time,Qty in UoM\nA,a,3,400", "Qty in UoM", 3, 1200),
@@ -67,58 +80,119 @@ def work(orders):
         ("Job,Machine,Minutes,Tool setup minutes\nA,a,3,20", "Tool setup", 3, 23),
     ],
 )
-def test_a_warning_offers_both_readings(text, column, guessed, other):
-    (warning,) = read(text).warnings
-    assert column in warning
-    assert work(read(text)) == guessed
-    changed, confirmed = (read(text, [flag]) for flag in offered_flags(warning))
-    assert (work(changed), changed.warnings) == (other, ())
-    assert (work(confirmed), confirmed.warnings) == (guessed, ())
+def test_a_refusal_offers_both_readings(text, column, one, other):
+    message = refusal(text)
+    assert column in message
+    assert {work(read(text, [flag])) for flag in offered_flags(message)[-2:]} == {one, other}
 
 
 @pytest.mark.parametrize("heading", ["Operation", "Op description", "Item", "Notes"])
-@pytest.mark.parametrize("flags", [(), ("step=step",)])
-def test_different_work_under_one_step_number_is_named(heading, flags):
-    text = f"order,step,{heading},machine,time\nA,1,Cut,a,1\nA,2,Weld,b,480\nA,2,Sew,c,45\nB,1,Cut,a|b,1"
-    (warning,) = read(text, flags).warnings
-    assert re.match(rf"Line 4: .*'{heading}' differs \('Weld', 'Sew'\)", warning)
-    assert work(read(text, offered_flags(warning))) == 527
+def test_different_work_under_one_step_number_is_named(heading):
+    text = f"order,step,{heading},machine,time\nA,1,Cut,a,1\nA,2,Weld,b,48\nA,2,Sew,c,45\nB,1,Cut,a|b,1"
+    assert re.search(rf"line 3: .*'{heading}' differs \('Weld', 'Sew'\)", refusal(text))
+    assert work(read(text, ["step="])) == 95
+
+
+def test_one_refusal_lists_every_doubt():
+    text = (
+        "Job,Op,Machine,Run hours,Qty,Setup,Weight,Capacity,Predecessor,Due,Due date\n"
+        "A,10,oven,1,4,30,900,3,,2024-03-05,\nA,10,mill,1,4,30,,3,,,\nB,10,oven,1,2,45,12,3,A,2024-03-06,"
+    ).replace("Due,", "Due by,")
+    message = refusal(text)
+    assert "--now" in message
+    flags = {flag.partition("=")[0]: flag for flag in reversed(offered_flags(message))}
+    assert flags.keys() == {"step", "quantity", "setup", "weight", "places", "predecessors", "due"}
+    assert read(text, flags.values(), now="2024-03-04").doubts == ()
 
 
 @pytest.mark.parametrize(
     ("text", "pattern"),
     [
-        ("Job,Machine,Hours\nA,a,1\nA,b,0\nB,a,0", "Line 3: this row and 1 more have a time of 0.*'Hours'"),
-        ("order,machine,time\nA,a,1\nA,b,0", "Line 3: this row has a time of 0"),
-        ("Job,Machine,Cycle time,Qty\nA,a,1,2\nB,a,1,0", "time of 0, from 'Cycle time' or 'Qty'"),
-        ("Job,Machine,Cycle time\nA,a,1", "No quantity is read.*--columns quantity=HEADING"),
-        ("Job,Machine,Time,Weight,Due\nA,a,1,4,9\nB,a,1,2,9", "'Weight' is the cost.*--columns weight=;"),
-        ("order,machine,time,weight,due\nA,a,1,2400,9\nB,a,1,0.4,9", "If it is a mass"),
-        ("order,machine,time,weight,due\nA,a,1,12.5,9\nB,a,1,8,9", "If it is a mass"),
-        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "'Ship by' are ignored, so no order can be late"),
-        ("Job,Machine,Time,Basic finish date\nA,a,1,12.03.2027", "--columns due='Basic finish date'"),
+        ("Job,Machine,Hours\nA,a,1\nA,b,0\nB,a,0", "line 3: a 0 in 'Hours' may stand for a missing value"),
+        ("Job,Machine,Time\nA,a,1\nA,b,1\nA,c,1\nA,a|b,0|1", "line 5: a 0 in"),
+        ("Job,Machine,Cycle time,Qty\nA,a,1,2\nB,a,1,0", "a 0 in 'Cycle time' or 'Qty'"),
+        ("Job,Machine,Minutes per piece\nA,a,1", "has no quantity"),
+        ("Job,Machine,Time,Weight,Due\nA,a,1,900,9\nB,a,1,12,9", "'Weight' may be a mass"),
+        ("order,machine,time,weight,due\nA,a,1,12.5,9\nB,a,1,8,9", "may be a mass"),
+        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "'Ship by' may be the due date.*with --now"),
+        ("Job,Machine,Time,Fällig\nA,a,1,12.03.2027", "--columns due='Fällig'"),
         ("Job,Machine,Time,Material available\nA,a,1,3/12/27", "--columns release='Material available'"),
-        ("Job,Machine,Cycle time,Qty,Cavities\nA,a,1,8,4", "'Cavities' suggests a time for several pieces"),
+        ("Job,Machine,Time,Not before\nA,a,1,5", "may be the earliest start"),
         ("Job,Machine,Time,Oven positions\nA,a,1,3", "--columns places='Oven positions'"),
-        ("Job,Machine,Time,Capacity,Slots\nA,a,1,5,3", "'Capacity', 'Slots' are ignored"),
-        ("order,machine,hours,setup\nA,a,1,30", "'setup' are read as hours"),
-        ("order,machine,time,places\nA,a|b,1,3\nB,b,1,", "'places' is ignored.*one machine, not a list"),
-        ("Job,Machine,Time\nA,a,1\n\u3003,b,2", "Line 3: .*continues the order above it"),
-        ("order,machine,time,% Complete\nA,a,1,50", "planned in full, whatever '% Complete' says"),
-        ("order,machine,time,running,Status\nA,a,1,no,done", "'Status' says.*--columns running=running"),
-        ("order,machine,time,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' is ignored"),
-        ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "'Predecessors' is ignored"),
-        ("Job,Machine,Run hours,Setup\nA,a,1,30", "'Setup' are read as hours. To settle it"),
-        ("Job,Machine,Duration\nA,a,1:30", r"hours and minutes. To settle it, add \(hh:mm\)"),
-        ('Job,Machines,Time\nA,"M1,M2","3,5"', "A route needs a row per operation"),
-        ("order,machine,time\nA,saw,1\nB,Saw,1", "differ only in case"),
-        ("Job,Machine,Time\nA,a,1\n,b,2", "Line 3: .*continues the order above it. If it is another"),
-        ("order,step,machine,time\nA,10,a,1\n,10,b,2", "Line 3: .*If it is another order"),
+        ("Job,Machine,Time,Capacity\nA,a,6,7\nB,a,6,7", "'Capacity' may be the number of orders"),
+        ("order,machine,time,Qty done\nA,a,1,50", "'Qty done' suggests that work has been done"),
+        ("order,machine,time,Status\nA,a,1,Done", "marks every row as finished"),
+        ("order,machine,time,Status\nA,a,1,On hold", "'On hold' in 'Status'"),
+        ("order,step,machine,time,Status\nA,1,a,1,Done\nA,1,b,1,", "only one of this step's rows"),
+        ("order,machine,time,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' may be the unit"),
+        ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "line 3: 'Predecessors' has 'A'"),
+        ("order,machine,time,Needs\nframe,a,1,\nbike,b,1,frame", "'Needs' has 'frame'"),
+        ("Job,Machine,Duration\nA,a,45:30", r"time='Duration \(mm:ss\)'"),
+        ('Job,Machines,Time\nA,"M1,M2","3,5"', "may be a route"),
+        ("Job,Machine,Time\nA,saw,1\nB,saw/drill,1", "may be several machines"),
+        ("order,machine,time\na1,saw,1\nA1,saw,1", "'a1' and 'A1'"),
+        ("Job,Machine,Time\nA,a,1\nA,c,1\n,b,2", "line 4: this row has no order"),
+        ("order,machine,time,unavailable_until\nA,saw,1,\n,swa,,4", "'swa' is stopped.*Did you mean 'saw'"),
     ],
 )
-def test_a_doubtful_reading_is_a_warning(text, pattern):
-    (warning,) = read(text).warnings
-    assert re.search(pattern, warning)
+def test_a_doubt_is_refused_until_its_option_settles_it(text, pattern):
+    message = refusal(text)
+    assert re.search(pattern, message)
+    assert read(text, offered_flags(message)[-1:]).doubts == ()
+
+
+@pytest.mark.parametrize("heading", ["Qty", "Setup", "Release", "Places"])
+def test_a_plain_job_shop_refuses_what_it_would_ignore(heading):
+    text = f"order,machine,time,{heading}\nA,a,2,3"
+    assert work(read(text, offered_flags(refusal(text, plain=True))[-1:], plain=True)) == 2
+
+
+@pytest.mark.parametrize("plain", [False, True])
+@pytest.mark.parametrize(
+    ("text", "total"),
+    [
+        ("Job,Machine,Minutes per piece,Qty\nA,a,6,100", 600),
+        ("Job,Machine,Minutes per 100,Qty\nA,a,60,100", 60),
+        ("Job,Machine,Hours/1000 pcs,Qty\nA,a,60,100", 6),
+        ("Job,Machine,Unit time,Qty,Base qty\nA,a,60,100,50", 120),
+        ("Job,Machine,Time,Done?\nA,a,1,TRUE\nA,b,2,FALSE", 2),
+        ("Job,Machine,Time,Order status\nA,a,1,Closed\nA,b,2,\nB,a,4,Open", 4),
+    ],
+)
+def test_a_plain_meaning_is_read(text, total, plain):
+    assert work(read(text, plain=plain)) == total
+
+
+@pytest.mark.parametrize(
+    "text", ['Job,Machine,Unit time,Qty\nA,a,1.5,"1,400"', "Job;Machine;Unit time;Qty\nA;a;1,5;1.400"]
+)
+def test_a_quantity_may_have_thousands(text):
+    Path("week.csv").write_text(text)
+    assert work(read_orders("week.csv", ReadOptions())) == 2100
+
+
+def test_a_ship_date_is_the_due_date_once_time_0_is_known():
+    shop = read("Job,Machine,Hours,Ship date\nA,a,1,2024-03-05", now="2024-03-04T09:00").shops[0]
+    assert shop.due.tolist() == [39]
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_finished_rows_and_spellings_change_nothing_else(seed):
+    rng = random.Random(seed)
+    book = random_routes(rng)
+    done = {order: rng.randrange(len(route)) for order, route in book.items()}
+    rows = ["Job,Machine,Time,Due,Status"]
+    for order, route in book.items():
+        for step, times in enumerate(route):
+            names = "|".join(rng.choice(["M", "m", "M ", "M-", "m\xa0"]) + name[1:] for name in times)
+            status = rng.choice(["Done", "COMPLETED"] if step < done[order] else ["", "Open", "not started"])
+            rows.append(f"{order},{names},{'|'.join(map(str, times.values()))},{'' if step else 77},{status}")
+    (shop,) = read("\n".join(rows)).shops
+    spelt = replace(shop, machines=tuple("M" + re.sub(r"\D", "", name) for name in shop.machines))
+    assert len(set(spelt.machines)) == len(shop.machines)
+    assert routes(spelt) == {order: route[done[order] :] for order, route in book.items()}
+    assert set(shop.due) == {77}
+    assert len(read("\n".join(rows), history=True).shops[0].first_option) == len(rows) - 1
 
 
 @pytest.mark.parametrize(
@@ -134,26 +208,32 @@ def test_a_doubtful_reading_is_a_warning(text, pattern):
         "Job,Machine,Time,Due,Tardiness weight\nA,a,1,9,1\nB,a,1,9,500",
         "Job,Machine,Time,Due,Weight\nA,a,1,9,3\nB,a,1,9,3",
         "Job,Machine,Time (mm:ss),Setup (min)\nA,M1|M2,1:30,4",
+        "Job,Op,Machine,Time\nA,10,Mill 1,3\nA,10,Mill 2,4\nB,10,saw,3",
+        "Job,Op,Machine,Time\n1,1,M1,3\n1,1,M2,4\n1,2,M2,2\n1,2,M3,5\n2,1,M1,3\n2,1,M3,3",
+        "Job,Op,Machine,Time,Predecessor\nA,10,a,1,\nA,20,b,1,10",
+        "Job,Machine,Time,Part,Order date,State,Finished good,Capacity kg\nA,a,1,100-200-30,1/2/24,TX,F1,90",
+        "Job,Machine,Duration\nA,a,1:30\n,b,0:20\n,c,0:00\nB,a,2:00",
+        "Job,Machine,Time,Due,Weight\nA,a,1,9,4\nB,a,1,9,2",
         "Job,Machine,Time,running\nA,a,0,yes",
     ],
 )
-def test_a_clear_table_has_no_warning(text):
-    assert read(text).warnings == ()
+def test_a_clear_table_is_not_refused(text):
+    assert read(text).doubts == ()
 
 
-def test_unread_sheets_are_a_warning_until_one_is_chosen():
+def test_only_other_sheets_of_orders_need_a_choice():
     rows = [["order", "machine", "time"], ["A", "saw", 1]]
-    Path("book.xlsx").write_bytes(a_workbook({"Week 1": rows, "Week 2": rows}))
-    (warning,) = read_orders("book.xlsx", ReadOptions()).warnings
-    assert "Week 2" in warning
-    assert read_orders("book.xlsx", ReadOptions(sheet="Week 1")).warnings == ()
+    Path("book.xlsx").write_bytes(a_workbook({"Week 1": rows, "Help": [["Read me"]], "Week 2": rows}))
+    with pytest.raises(TraceError, match=r"'Week 1', 'Week 2' all hold orders.*--sheet"):
+        read_orders("book.xlsx", ReadOptions())
+    assert work(read_orders("book.xlsx", ReadOptions(sheet="Week 1"))) == 1
+    Path("book.xlsx").write_bytes(a_workbook({"Week 1": rows, "Help": [["Read me"]]}))
+    assert work(read_orders("book.xlsx", ReadOptions())) == 1
 
 
-def test_the_notes_of_a_run_end_with_the_warnings():
-    read("Job,Machine,Run time,Planned Qty,Customer\nA,a,3,400,x")
-    *routine, last = OrderFile(orders="week.csv").notes()
-    assert last.startswith("Warning: 'Planned Qty' is ignored")
-    assert not any("is ignored" in note for note in routine)
+def test_the_notes_of_a_stored_run_end_with_its_doubts():
+    refusal("Job,Machine,Run time,Planned Qty,Customer\nA,a,3,400,x")
+    assert OrderFile(orders="week.csv").notes()[-1].startswith("Warning: week.csv: 'Planned Qty' may be")
 
 
 @pytest.mark.parametrize(
@@ -164,12 +244,13 @@ def test_the_notes_of_a_run_end_with_the_warnings():
         ("8-12 1-5", ["13:00-17:00"]),
         ("12:30-5:00", ["12:30-17:00"]),
         ("Mon-Fri 22:00-06:00", []),
+        ("06:00-02:00", []),
         ("04:00-11:00 14:00-00:30", []),
         ("6:00-14:00 14:00-0:00", []),
     ],
 )
-def test_hours_on_a_12_hour_clock_are_a_warning(hours, by_day):
-    warnings = read("order,machine,hours\nA,a,1", now="2024-03-04", hours=hours).warnings
+def test_hours_on_a_12_hour_clock_are_a_doubt(hours, by_day):
+    warnings = read("order,machine,hours\nA,a,1", now="2024-03-04", hours=hours, lenient=True).doubts
     assert [re.search("works at night.*write (.*);", each)[1] for each in warnings] == by_day
 
 
@@ -191,7 +272,7 @@ def test_orders_that_are_named_once_and_full_width_digits_change_nothing(seed):
     once = read(
         "\n".join(["Job,Op,Machine,Time", *(f"{order * (step == 1)},{rest}" for order, step, rest in rows)])
     )
-    assert (routes(once.shops[0]), once.warnings) == (book, ())
+    assert routes(once.shops[0]) == book
     rng.shuffle(rows)
     shuffled = read("\n".join(["Job,Op,Machine,Time", *(f"{order},{rest}" for order, _, rest in rows)]))
     assert routes(shuffled.shops[0]) == book
@@ -230,7 +311,6 @@ def test_the_manuals_recipe_joins_orders_and_routes():
     Path("routes.csv").write_text("product,step,machine,minutes per piece\n01,2,b,3\n01,1,a,2\n02,1,b,4\n")
     exec(recipe, {})
     joined = read_orders("operations.csv", ReadOptions())
-    assert joined.warnings == ()
     assert routes(joined.shops[0]) == {
         "007/1": [{"a": 20}, {"b": 30}],
         "007/2": [{"b": 20}],
@@ -244,14 +324,12 @@ def test_the_manuals_recipe_joins_orders_and_routes():
 
 
 def test_places_become_alternative_machines():
-    orders = read("Job,Machine,Time,Capacity\nA,saw,1,\nA,oven,8,2\nB,oven,7,\nB,oven,6,\nC,oven|saw,5,")
+    orders = read("Job,Machine,Time,Slots\nA,saw,1,\nA,oven,8,2\nB,oven,7,\nB,oven,6,\nC,oven|saw,5,")
     assert routes(orders.shops[0]) == {
         "A": [{"saw": 1}, {"oven #1": 8, "oven #2": 8}],
         "B": [{"oven #1": 7, "oven #2": 7}, {"oven #1": 6, "oven #2": 6}],
         "C": [{"oven #1": 5, "oven #2": 5, "saw": 5}],
     }
-    (warning,) = orders.warnings
-    assert offered_flags(warning) == ["places=", "places=Capacity"]
 
 
 def test_running_orders_and_a_stop_are_spread_over_the_places():
@@ -266,22 +344,18 @@ def test_running_orders_and_a_stop_are_spread_over_the_places():
         "C": [{"oven #1": 6, "oven #2": 6, "oven #3": 6}],
     }
     np.testing.assert_equal([shop.available, shop.running[:3]], [[4, 4, 4], [True, True, False]])
-    assert orders.warnings == ()
     with pytest.raises(TraceError, match="line 5: running must mark only one operation of a machine"):
         read(text + "D,oven,1,yes,2,")
 
 
 @pytest.mark.parametrize("cells", ["8 8", "2 3", "1.5 1.5", "0 0", "large large"])
-def test_a_capacity_that_is_no_number_of_places_is_a_warning(cells):
+def test_a_capacity_is_read_only_as_a_number_of_places(cells):
     text = "Job,Machine,Time,Capacity\nA,oven,1,{}\nB,oven,1,{}".format(*cells.split())
-    orders = read(text)
-    assert orders.shops[0].machines == ("oven",)
-    assert offered_flags(*orders.warnings) == ["places=Capacity", "places="]
+    assert read(text, ["places="]).shops[0].machines == ("oven",)
     if cells == "8 8":
         assert read(text, ["places=Capacity"]).shops[0].machines == ("oven #1", "oven #2")
     else:
-        with pytest.raises(TraceError, match=r"places \('Capacity'\) must be"):
-            read(text, ["places=Capacity"])
+        assert "places ('Capacity') must be" in refusal(text, ["places=Capacity"])
 
 
 def test_places_never_merge_with_other_machines_or_pass_the_limit():

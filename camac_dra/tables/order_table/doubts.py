@@ -1,0 +1,168 @@
+"""Find where a second reading of an order table would give other work, or would add a constraint.
+
+Shapes: O rows, with one machine each.
+"""
+
+import re
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.order_table.dates import are_dates
+from camac_dra.tables.order_table.headings import UNKNOWN, is_total, listed, seconds_in, unit_in
+from camac_dra.tables.order_table.lists import stem
+from camac_dra.tables.order_table.options import USE_ORDER_BOOK
+from camac_dra.tables.order_table.table import OrderTable, narrowed
+from camac_dra.utils.schema.base import shown
+
+_AMOUNT = r"[0-9.,: ]*[1-9]"  # the beginning of a number or a duration above 0
+_DATE = r"[0-9]{1,4}[-/. ][A-Za-z0-9]{1,9}[-/. ][0-9]{2,4}|[A-Za-z]{3} [0-9]{1,2}, [0-9]{4}"
+_MOMENT = (
+    r"(?i)due|deadline|release|earliest|before|arriv|ready|availab|(ship|deliver|promis).*(day|week|hour)"
+)
+_DESCRIPTION = r"(?i)desc|operation|task|activity|process|text|bezeichnung"
+_ANY_MACHINE = ("", "m", "mc", "machine", "r", "resource", "wc")  # stems that name no kind of machine
+_MAX_RATIO = 4.0  # of the times of alternatives that are alike
+_MAX_ZERO_SHARE = 0.25  # of the rows; some steps, such as sign-offs, take no time
+_MAX_PRIORITY = 10  # larger weights are more often masses
+_MEANINGS = {
+    "time": "the time",
+    "setup": "the set-up time",
+    "quantity": "a number of pieces that multiplies the time",
+    "base_quantity": "the number of pieces that one time is for",
+    "places": "the number of orders that a machine takes at once",
+    "release": "the earliest start",
+    "due": "the due date",
+    "unit": "the unit of all times in its row",
+    "unavailable_until": "the end of a stop",
+}
+
+
+def doubt_unused_columns(table: OrderTable) -> None:
+    """Doubt each role for which an unused column has cells that would change the plan."""
+    for role, meaning in _MEANINGS.items():
+        columns = table.rival_cells(role, UNKNOWN) if role == "due" else table.rival_cells(role)
+        rivals = [heading for heading, cells in columns.items() if _matters(table, role, heading, cells)]
+        if not rivals:
+            continue
+        question = f"{listed(rivals)} may be {meaning}"
+        needs_now = role == "due" and "release" not in table and are_dates(columns[rivals[0]])
+        readings = {rivals[0]: "to read it" + ", with --now DATE" * (needs_now and not table.options.now)}
+        if not table.options.supports(role):
+            question, readings = f"{question}, which this scenario lacks (for that, {USE_ORDER_BOOK})", {}
+        table.ask(role, question, readings | {table.headings.get(role, ""): "to ignore it"})
+
+
+def doubt_predecessors(table: OrderTable, rows: pd.DataFrame) -> None:
+    """Doubt the columns that tie a row to anything but the earlier steps of its own order."""
+    order = rows["order"]
+    declared = table.rival_cells("predecessors")
+    for heading, column in table.rival_cells("predecessors", "due", UNKNOWN).items():
+        cells = column.reset_index(drop=True)
+        is_order = cells.isin(order) & (cells != order)
+        is_tied = ~cells.str.fullmatch(r"(?i)|0|none")
+        if heading in declared:
+            ranks = dict(
+                zip(zip(order, rows.get("step", rows["rank"]), strict=True), rows["rank"], strict=True)
+            )
+            other = np.array([ranks.get(key, np.nan) for key in zip(order, cells, strict=True)])
+            is_tied &= is_order | ~(
+                other > rows["rank"] if "succ" in heading.lower() else other < rows["rank"]
+            )
+        else:  # a column that names only other orders
+            is_tied &= bool((is_order & cells.str.contains("[A-Za-z]"))[is_tied].all())
+        if is_tied.any():
+            question = (
+                f"{shown(heading)} has {shown(cells[is_tied].iloc[0])}, but an operation waits only for its "
+                "order's earlier steps. Make the dependent work one order"
+            )
+            table.ask("predecessors", question, {"": "to ignore it"}, is_tied)
+
+
+def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray) -> None:
+    """Doubt the rows that share a step, unless they are clearly alternative machines for one operation.
+
+    ``source`` (O,) is each row's index before lists were expanded.
+    """
+    operation = rows.groupby(["instance", "order", "rank"]).ngroup()
+    is_merged = pd.Series(source).groupby(operation).transform("nunique") > 1
+    if not is_merged.any():
+        return
+    step = table.headings["step"]
+    readings = {"": "to plan every row, from top to bottom", step: "to plan one of them, as alternatives"}
+    question = f"rows with the same {shown(step)} may be separate operations"
+    is_clear = pd.Series(step == "step", rows.index)  # the documented format
+    for heading, column in table.rival_cells("step", UNKNOWN).items():
+        cells = column.mask(column == "").reset_index(drop=True)
+        differs = is_merged & (cells.groupby(operation).transform("nunique") > 1)
+        if differs.any() and (heading in table.rival_cells("step") or column.str.contains("[A-Za-z]").any()):
+            names = listed(cells[operation == operation[differs].iloc[0]].dropna().unique().tolist())
+            table.ask("step", f"{question}, as {shown(heading)} differs ({names})", readings, differs)
+            return
+        if re.search(_DESCRIPTION, heading):
+            is_clear |= cells.notna().groupby(operation).transform("all")
+    if not is_clear.all():
+        stems = rows["machine"].map(stem).str.lower().str.strip(" _-#")
+        is_common = 3 * operation[is_merged].nunique() > max(operation.nunique(), 3)
+        is_alike = stems.groupby(operation).transform("nunique") == 1
+        is_clear |= is_alike & (is_common | ~stems.isin(_ANY_MACHINE))
+    has_peer = _has_similar_time(rows["time"], operation).groupby(rows["machine"]).transform("any")
+    if (is_doubtful := is_merged & ~(is_clear & has_peer)).any():
+        machines = listed(rows["machine"][operation == operation[is_doubtful].iloc[0]].tolist())
+        table.ask("step", f"{question}, on {machines}", readings, is_doubtful)
+    table.note("Rows of one step are alternative machines.")
+
+
+def doubt_missing_work(table: OrderTable, rows: pd.DataFrame, running: np.ndarray) -> None:
+    """Doubt times of 0 that are common or, in an export, fill an order or may bar one of its machines."""
+    is_zero = (rows["time"] + rows.get("setup", 0.0) == 0.0) & ~running
+    order = [rows["instance"], rows["order"]]
+    operation = [*order, rows["rank"]]
+    is_odd = is_zero.groupby(order).transform("all") | ~is_zero.groupby(operation).transform("all")
+    is_common = is_zero.mean() > _MAX_ZERO_SHARE
+    is_doubtful = (is_odd & (is_common or table.headings["time"] != "time")) | (
+        is_common and is_zero.sum() > 1
+    )
+    if (is_doubtful := is_zero & is_doubtful).any() and not is_zero.all():
+        factors = " or ".join(shown(table.headings[role]) for role in ("time", "quantity") if role in table)
+        question = f"a 0 in {factors} may stand for a missing value. Fill it in, or remove the row"
+        table.ask("time", question, {table.headings["time"]: "if it takes no time"}, is_doubtful)
+
+
+def doubt_weights(table: OrderTable, weights: pd.Series) -> None:
+    """Note the meaning of the stated ``weights``, and doubt those that may be masses."""
+    heading = table.headings["weight"]
+    table.note(f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first.")
+    is_usual = weights.max() <= _MAX_PRIORITY and (heading == "weight" or not (weights % 1).any())
+    if not (is_usual or re.search("(?i)tardiness|priority", heading)) and weights.nunique() > 1:
+        readings = {"": "for a mass", heading: "for the cost"}
+        table.ask("weight", f"{shown(heading)} may be a mass, or the cost of lateness", readings)
+
+
+def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bool:
+    """Return whether an unused column's ``cells`` (O,) would change the plan if they had ``role``."""
+    time = table.headings["time"]
+    is_amount = narrowed(cells).str.match(_AMOUNT)
+    if role in ("release", "due", "unavailable_until"):
+        if role in table or (role == "due" and table.options.plain):
+            return False
+        is_plain = role == "unavailable_until" or bool(re.search(_MOMENT, heading))
+        return (is_plain and bool(is_amount.any())) or are_dates(cells)
+    if role == "unit":
+        units = {seconds_in(cell) for cell in cells.unique() if cell.casefold() != "m"}
+        is_stated = "setup" in table and "setup" in heading.casefold() and unit_in(table.headings["setup"])
+        return not is_stated and bool(units - {None, unit_in(time)})
+    if (role == "quantity" and is_total(time)) or (
+        role == "time" and is_total(heading) and "quantity" in table
+    ):
+        return False
+    used = table.cells[role] if role in table else "" if role == "setup" else "1"
+    return bool((is_amount & ~cells.str.match(_DATE) & (cells != used)).any())
+
+
+def _has_similar_time(times: pd.Series, operation: pd.Series) -> pd.Series:
+    """Return whether each row (O,) has an alternative that takes about as long."""
+    by_time = np.lexsort((times, operation))
+    time, key = times.to_numpy()[by_time], operation.to_numpy()[by_time]
+    is_close = (key[1:] == key[:-1]) & (time[1:] <= _MAX_RATIO * time[:-1])
+    return pd.Series(np.append(is_close, False) | np.append(False, is_close), by_time).sort_index()

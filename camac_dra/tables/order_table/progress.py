@@ -1,0 +1,83 @@
+"""Remove the finished rows of an order table, and doubt other signs of progress.
+
+Shapes: J rows.
+"""
+
+import re
+
+import pandas as pd
+
+from camac_dra.tables.order_table.state import NOT_RUNNING, YES, running_marks
+from camac_dra.tables.order_table.table import OrderTable
+from camac_dra.utils.schema.base import shown
+
+_DONE = r"done|completed?|finished|closed|cancell?ed|shipped|fertig|erledigt|100 ?%"
+_OPEN = (
+    rf"{NOT_RUNNING}|0 ?%|open(ed)?|new|created|planned|scheduled|released|ready|waiting|pending|queued"
+    r"|not started|to ?do|late|on time|offen|geplant|freigegeben"
+)
+_BEGUN = rf"{_DONE}|in[ _]pro(gress|cess)|started|running|wip"
+_SIGN = (
+    r"(?i)progress|started|finished( at| on)?$|complete(?! ?by)|\bdone\b|produced|running$|actual.?(end|fin)"
+)
+
+
+def drop_finished(table: OrderTable) -> None:
+    """Remove the rows whose ``status`` is done. A history, which is finished work, keeps them."""
+    if table.options.history:
+        return
+    if "status" in table:
+        _apply_status(table)
+    for heading, column in table.rival_cells().items():
+        cells = column.str.lower()
+        has_progress = (
+            ~cells.str.fullmatch(_OPEN) if re.search(_SIGN, heading) else cells.str.fullmatch(_BEGUN)
+        )
+        if (has_progress := has_progress & ~running_marks(table)).any() and not re.search(
+            "(?i)material|pay", heading
+        ):
+            question = f"{shown(heading)} suggests that work has been done. Give only the time that is left"
+            readings = {table.headings.get("status", ""): "to ignore it"}
+            if "status" not in table and not table.options.live and _is_done(cells, heading).any():
+                readings[heading] = "to leave out finished rows"
+            table.ask("status", question, readings, has_progress)
+
+
+def _apply_status(table: OrderTable) -> None:
+    heading, cells = table.headings["status"], table.cells
+    order = [cells[role] for role in ("instance", "order") if role in table]
+    status = cells["status"].str.lower().str.replace("_", " ")
+    if re.search("(?i)order|job", heading):  # one row is enough
+        status = status.mask(status == "", status.groupby(order).transform("max"))
+    is_done = _is_done(status, heading)
+    if is_done.all():
+        table.ask(
+            "status", f"{shown(heading)} marks every row as finished", {"": "to plan them"}, always=True
+        )
+        return
+    if (is_unclear := ~(is_done | status.str.fullmatch(_OPEN) | running_marks(table))).any():
+        question = (
+            f"{table.example('status', is_unclear)} in {shown(heading)} does not say how much work is left. "
+            "Remove what is not to be planned, and mark work in progress in a column running"
+        )
+        readings = {heading: "to plan all unfinished rows in full"} if is_done.any() else {}
+        table.ask("status", question, readings | {"": "to plan every row in full"}, is_unclear)
+    if (
+        "step" in table
+        and (is_split := is_done & ~is_done.groupby([*order, cells["step"]]).transform("all")).any()
+    ):
+        question = "only one of this step's rows is finished. If they are alternatives, mark them all"
+        table.ask("status", question, {heading: "to plan the others"}, is_split)
+    if is_done.any():
+        table.note(f"Finished rows, by {shown(heading)}: {is_done.sum():,}. They are not planned.")
+        for role in (role for role in ("release", "due", "weight", "quantity") if role in table):
+            is_lost = cells[role].mask(is_done, "").groupby(order).transform("max") == ""
+            last = cells[role].mask(cells[role] == "").groupby(order).transform("last").fillna("")
+            cells = cells.assign(**{role: cells[role].mask(is_lost, last)})
+        table.replace_cells(cells[~is_done])
+
+
+def _is_done(cells: pd.Series, heading: str) -> pd.Series:
+    """Return a mask (J,) of the lower-case cells that say so. Under a heading such as "Done", yes does."""
+    is_question = re.fullmatch(rf"(?i)(is.?)?({_DONE})\??", heading)
+    return cells.str.fullmatch(f"{_DONE}|{YES}" if is_question else _DONE)
