@@ -2,7 +2,8 @@
 
     python -m examples.junction_team [ADDRESS]  # of a Ray cluster
 
-Expect a table after about two minutes, with few crashes even without messages, and then the deployment.
+Expect a table after about two minutes, and then the deployment. No car drives into another. But arrivals are
+no actions, so a new car can still appear on one that waits at the entry.
 """
 
 import sys

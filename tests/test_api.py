@@ -6,12 +6,14 @@ import signal
 import subprocess
 import sys
 from functools import partial
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
 
 import numpy as np
 import pandas as pd
 import pytest
+import torch
 
 import camac_dra
 from camac_dra.run import main
@@ -213,3 +215,19 @@ def test_agent_of_a_notebook_acts_in_its_simulator(cell, train, tmp_path):
         assert deployed.summary.reward == reward
     assert (tmp_path / "15/decisions.csv").exists()
     assert not list(run.folder.glob("deployed_*"))
+
+
+def test_code_of_a_module_that_python_m_runs_is_stored_under_that_name(cell):
+    cell.__spec__ = ModuleSpec("my.team", None)
+    path = build_config(None, {FACTORY: cell.Lamps, "environment.max_episode_length": 5}).environment.factory
+    assert (path, path.target) == ("my.team.Lamps", cell.Lamps)
+
+
+@pytest.mark.parametrize("trainer", ["own", "rllib"])
+def test_training_uses_the_configured_threads(trainer, train):
+    before = torch.get_num_threads()
+    try:
+        train(notebook.Lamps, **{"training.trainer": trainer, "training.torch_threads": before + 1})
+        assert torch.get_num_threads() == before + 1
+    finally:
+        torch.set_num_threads(before)

@@ -13,6 +13,7 @@ from camac_dra.utils.cluster.ray_session import own_address
 from camac_dra.utils.config.config_loader import Source, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import StrPath
+from camac_dra.utils.imports import portable_path
 from camac_dra.utils.schema import HAS_AGENTS
 
 
@@ -27,7 +28,7 @@ def deploy_agent(
     agents_per_actor: int | None = None,
     action_mode: str | None = None,
     quorum: float = 0.5,
-    plant: str | None = None,
+    plant: str | Callable[..., Any] | None = None,
     interval: float = 0.0,
     shadow: bool = False,
     chaos: str = "",
@@ -73,7 +74,7 @@ def deploy_agent(
         seed=seed,
         action_mode=action_mode,
         steps=steps,
-        plant=plant,
+        plant=portable_path(plant) if callable(plant) else plant,
         options=options,
         address=address,
         log_dir=log_dir,

@@ -9,7 +9,7 @@ import numpy as np
 from ray.rllib.callbacks.callbacks import RLlibCallback
 
 from camac_dra.environment.allocation import get_mechanism
-from camac_dra.environment.foreign.conflicts import ClaimSettings, conflict_summary
+from camac_dra.environment.foreign.conflicts import FAIRNESS, GAVE_WAY, RATE, ClaimSettings, gave_way_by_agent
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.env_runner import ArrayEnv
 from camac_dra.training.metrics import CONFLICTS
@@ -89,7 +89,12 @@ class ConflictResolution(RLlibCallback):
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
         """Log the conflict metrics of the recent episodes."""
         if isinstance(env, ArrayEnv) and not isinstance(env.core, VectorEnvironment):
-            summary = conflict_summary(env.stand_ins[env_index].episode_measures)
+            episode = env.stand_ins[env_index].episode_measures
+            summary = {
+                "rate": episode[RATE],
+                "fairness": episode[FAIRNESS],
+                GAVE_WAY: gave_way_by_agent(episode),
+            }
             metrics_logger.log_dict(summary, key=CONFLICTS, reduce="mean", window=_WINDOW)
             return
         finished_env = env.envs[env_index].unwrapped

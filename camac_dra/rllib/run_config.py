@@ -28,6 +28,7 @@ from camac_dra.rllib.run_sampling import (
     ExperienceChecks,
     NumberedEnvironment,
     RunEnvironment,
+    RunThreads,
     TimedEnvRunner,
 )
 from camac_dra.rllib.scaling import ClippedScaling, ObservationScaling
@@ -132,6 +133,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
         config.learners(learner_class=with_mixin(WholeEpochs, config.learner_class))
     if training.optimizer == "muon":
         config.learners(learner_class=with_mixin(MuonLearner, config.learner_class))
+    if training.num_learners:
+        config.learners(learner_class=with_mixin(RunThreads, config.learner_class))
     config.env_runners(env_runner_cls=with_mixin(TimedEnvRunner, config.env_runner_cls))
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)

@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
 from ray.rllib.env.env_context import EnvContext
@@ -120,7 +121,15 @@ class ExperienceChecks(RLlibCallback):
                 metrics_logger.log_value("warnings", warning, reduce="item_series")
 
 
-class TimedEnvRunner(ReportingEnvRunner):
+class RunThreads:
+    """Mixin that gives the process of an env runner or a learner ``training.torch_threads``."""
+
+    def __init__(self, *, config: Any, **kwargs: Any) -> None:
+        torch.set_num_threads(config.env_config["run"].training.torch_threads)
+        super().__init__(config=config, **kwargs)  # type: ignore[call-arg]
+
+
+class TimedEnvRunner(RunThreads, ReportingEnvRunner):
     """Env runner that reports its `WorkTime` with each sample, if it is a worker."""
 
     def sample(self, **kwargs: Any) -> list[Any]:

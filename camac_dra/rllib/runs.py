@@ -72,6 +72,7 @@ class RLlibTraining:
 
     def __init__(self, config: Config, team: PolicyMapping, initial: InitialAgents | None = None) -> None:
         """Build the algorithm, with the weights of the ``initial`` agents if given. Ray must be running."""
+        torch.set_num_threads(config.training.torch_threads)
         self._run = config
         self.team = team
         self.counters = Counters()

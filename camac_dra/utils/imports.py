@@ -71,7 +71,10 @@ def portable_path(code: Callable[..., Any]) -> str:
     """Return the dotted path of a class or function: a `ScriptPath` unless other processes can import it."""
     path = f"{getattr(code, '__module__', None)}.{getattr(code, '__qualname__', None)}"
     if is_at_path(code, path):
-        return ScriptPath.of(path, code) if path.startswith(SCRIPT) else path
+        if not path.startswith(SCRIPT):
+            return path
+        module = getattr(sys.modules["__main__"].__spec__, "name", "__main__")  # its own with python -m
+        return ScriptPath.of(f"{module}.{path.removeprefix(SCRIPT)}", code)
     name = re.sub(r"\W", "", getattr(getattr(code, "func", code), "__name__", type(code).__name__))
     return ScriptPath.of(
         _assigned_path(code) or f"{SCRIPT}_local.{name}", code

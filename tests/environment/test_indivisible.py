@@ -124,6 +124,14 @@ def test_a_loser_keeps_its_place_and_stops_the_queue_behind_it():
     assert losers("first_come", claims, held=held) == {1, 2, 3}
 
 
+def test_rounding_errors_stop_no_agent():
+    def shaded(requests, capacity, groups):
+        return requests * np.minimum(1, capacity / (requests.sum(axis=1, keepdims=True) + 1e-6))
+
+    assert [len(losers(shaded, [{"x": 1}] * count)) for count in (1, 3)] == [0, 2]
+    assert not losers("priority", [{"x": float(np.float32(0.2))}] * 5)
+
+
 def test_shares_of_a_users_resolver_become_one_winner():
     assert len(losers(Delegating("proportional"), [{"x": 1}, {"x": 1}])) == 1
 

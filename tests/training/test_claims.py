@@ -1,6 +1,7 @@
 """Conflict resolvers in a user's simulator, from its settings to the table, TensorBoard and the log."""
 
 import json
+import random
 from contextlib import closing
 
 import numpy as np
@@ -9,15 +10,17 @@ import pytest
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 import camac_dra
+from camac_dra.deployment.runtime.deploy import Request, deploy
+from camac_dra.deployment.runtime.loop import Options
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.third_party.foreign import run_baseline
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import dumped
-from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from camac_dra.utils.errors import CapabilityError, CheckpointError, ConfigurationError
 from examples import junction_team
 from examples.junction import BRAKE, DRIVE
-from tests.environment.chargers import CHARGERS, CLAIMS, Crowding, LastFirst, crowd
+from tests.environment.chargers import CHARGERS, CLAIMS, Chargers, Crowding, LastFirst, crowd
 
 SECTION = {"factory": CHARGERS, "max_episode_length": 4, "claims": CLAIMS, "metrics": {"clashes": "sum"}}
 
@@ -98,12 +101,42 @@ def test_limits_that_equal_the_built_in_ones_apply():
     ]
 
 
-@pytest.mark.parametrize(("name", "warns"), [("chrger_1", True), ("charger_2", False), ("crane", False)])
+@pytest.mark.parametrize(("name", "warns"), [("chrger_1", True), ("charger_2", False), ("chair_1", False)])
 def test_a_misspelt_limit_is_named(name, warns, caplog):
     env = make_env(resource_limits={name: 2})
     for _ in range(4):
         env.step(np.ones((1, 3), int))
-    assert ("Did you mean 'charger_1'" in caplog.text) == warns
+    assert ("Did you mean 'charger_N'" in caplog.text) == warns
+
+
+def test_a_claim_above_the_default_capacity_is_named(caplog):
+    assert applied([1, 0, 0], claims=lambda env, agent, action: {"feeder": 11 * action}) == [0, 0, 0]
+    assert "does not name 'feeder', so its capacity is 1" in caplog.text
+
+
+def test_keys_may_be_the_simulators_own():
+    problem = make_config(resource_limits={(0, 1): 3, 2: 4}, weights={5: 2}).environment
+    assert (problem.resource_limits, problem.weights) == ({"(0, 1)": 3, "2": 4}, {"5": 2})
+
+
+def test_a_resolver_that_draws_from_a_global_generator_repeats_in_evaluation():
+    def drawing(requests, capacity, groups):
+        return requests * (np.arange(3)[:, None] == random.randrange(3))
+
+    factory = ForeignFactory.of(make_config(mechanism=drawing).environment)
+    first = run_baseline("crowd", crowd, factory, 3, 0).returns
+    random.random()
+    assert (run_baseline("crowd", crowd, factory, 3, 0).returns == first).all()
+
+
+def test_a_baseline_must_name_every_action():
+    with pytest.raises(ConfigurationError, match="needs every agent's action, but 'car_1' has none"):
+        make_env().step_own([{"car_0": 1, "car_2": 1}])
+
+
+def test_a_turn_based_game_is_refused():
+    with pytest.raises(ConfigurationError, match="claims: needs agents that act in the same step"):
+        make_env(factory="pettingzoo.classic.tictactoe_v3.env", metrics={})
 
 
 def test_the_alias_sets_the_resolver():
@@ -227,13 +260,20 @@ def test_one_resolver_serves_training_evaluation_and_deployment(trainer, tmp_pat
     rows = {row["name"]: row for row in json.loads((run.folder / "comparison.json").read_text())["rows"]}
     assert not any(row["metrics"]["clashes"]["estimate"] for row in rows.values())
     gave_way = {"car_0": 1.0, "car_1": 1.0, "car_2": 0.0}
-    assert rows["crowd"]["conflicts"] == {"rate": 1.0, "fairness": pytest.approx(1 / 3), "gave_way": gave_way}
+    assert rows["crowd"]["gave_way_by_agent"] == gave_way
+    assert [rows["crowd"][key] for key in ("conflict_rate", "jain", "gave_way")] == pytest.approx(
+        [1, 1 / 3, 2 / 3]
+    )
     assert "of the claims gave way" in capsys.readouterr().out
 
     with pytest.raises(CheckpointError, match=r"environment\.claims"):
         camac_dra.open_run(run.folder, {"environment.factory": CHARGERS})
-    deployed = run.deploy(Crowding, log_dir=tmp_path / "log")
+    deployed = run.deploy(Crowding, plant=Chargers, log_dir=tmp_path / "log")
+    with pytest.raises(CapabilityError, match="--chaos: cannot be used with --policy"):
+        deploy(run.config, Request(None, "crowd", options=Options(1)))
     log = pd.read_csv(tmp_path / "log" / "decisions.csv")
     assert log["action"].eq(1).all()
     assert log["applied"].tolist() == [0, 0, 1] * 4
-    assert "66.7 % of the claims gave way, most often car_0 (100 %), car_1 (100 %)" in deployed.text()
+    assert (
+        "66.7 % of the claims gave way. The highest shares: car_0 (100 %), car_1 (100 %)" in deployed.text()
+    )

@@ -267,6 +267,10 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
     rule = request.rule
+    if rule is not None and (options.agents_per_actor or options.chaos != Options().chaos):
+        raise CapabilityError(
+            "--agents_per_actor and --chaos: cannot be used with --policy, which starts no processes"
+        )
     with Session(config, request, say) as session:
         session.join_cluster()
         plant = ThirdPartyPlant(problem, request.plant, _get_seed(config, request), options.outage, rule)

@@ -21,7 +21,8 @@ from camac_dra.environment.allocation.serving import lottery
 from camac_dra.utils.schema.resolver import Resolver
 
 BY_ARRIVAL = ("first_come", "whole")  # the mechanisms that read no weights
-_SLACK = 1.0 + 1e-9  # for rounding errors in sums
+_SLACK = 1.0 + 1e-7  # of a capacity, for amounts in float32
+_GRANT_SLACK = 1.0 + 1e-4  # of the grants of a user's resolver, which may round them down
 _DECIMALS = 9  # of a granted share, so that rounding errors break no tie
 
 type Claim = Mapping[Hashable, float]  # amounts by resource
@@ -167,8 +168,8 @@ class _Admission:
 
     def _admit(self, agent: int) -> bool:
         for resource, amount in self.claims[agent].items():
-            is_granted = self.grants is None or self._won[resource] + amount <= self.grants[resource] * _SLACK
-            if not (is_granted and self._fits(resource, amount)):
+            granted = math.inf if self.grants is None else self.grants[resource] * _GRANT_SLACK
+            if self._won[resource] + amount > granted or not self._fits(resource, amount):
                 return False
         if goes_ahead := self.is_allowed(agent):
             _add(self._won, self.claims[agent])

@@ -7,6 +7,7 @@ import math
 import re
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
+from difflib import get_close_matches
 from functools import cache, partial
 from typing import Any
 
@@ -28,13 +29,14 @@ from camac_dra.environment.foreign.values import describe_value
 from camac_dra.environment.rewards.metrics import jain_index
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ActionError, ConfigurationError, did_you_mean
+from camac_dra.utils.errors import ActionError, ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.upload.user_code import error_location
 
 # Among an episode's metrics. `GAVE_WAY` also precedes a slash and the id of each agent that has claimed.
 CONFLICT_METRICS = RATE, FAIRNESS, GAVE_WAY = "conflict_rate", "jain", "gave_way"
 _NAMED_AGENTS = 3
+_MIN_SIMILARITY = 0.8
 _LOTTERY_STREAM = 2  # decouples the lottery from an environment with the same seed
 
 
@@ -69,16 +71,26 @@ class _Capacities(dict[Hashable, float]):
         self[resource] = self._limits.get(resource_name(resource), 1.0) if self._limits else 1.0
         return self[resource]
 
+    def warn_of_missing_limit(self, claim: Claim) -> None:
+        """Name a resource without a limit of which a single ``claim`` needs more than 1."""
+        for name in map(resource_name, exceeded(claim, self)):
+            if name not in self._limits:
+                warn_once(
+                    f"environment.resource_limits: does not name {_pattern(name)!r}, so its capacity is 1, "
+                    "and an action that claims more always gives way"
+                )
+
     def warn_of_typos(self) -> None:
-        """Name a limit that resembles the claimed resources, but not only by another number."""
-        claimed = {
-            re.sub(r"\d+", "", name): name for name in map(resource_name, self if self._limits else ())
-        }
+        """Name a limit whose pattern no claimed resource has, though one comes close."""
+        claimed = {_pattern(resource_name(resource)) for resource in self} if self._limits else set()
         for name in self._limits:
-            if re.sub(r"\d+", "", name) not in claimed and (
-                hint := did_you_mean(name, list(claimed.values()))
-            ):
-                warn_once(f"environment.resource_limits: no action of an episode has claimed {name!r}.{hint}")
+            for near in {*get_close_matches(_pattern(name), claimed, 1, _MIN_SIMILARITY)} - {_pattern(name)}:
+                warn_once(f"environment.resource_limits: no action claims {name!r}. Did you mean {near!r}?")
+
+
+def _pattern(name: str) -> str:
+    """Return a resource's name with N for each number, so that a warning covers all of its kind."""
+    return re.sub(r"\d+", "N", name)
 
 
 class Arbiter:
@@ -132,8 +144,13 @@ class Arbiter:
     def _settle(self, env: CheckedEnvironment, actions: Mapping[Hashable, Any]) -> dict[int, Any]:
         names = self._spaces.names
         claims = {}
+        for name in env.present:
+            if actions.get(name) is None:
+                raise ConfigurationError(
+                    f"environment.claims: needs every agent's action, but {name!r} has none"
+                )
         for name in env.env.agents:  # in the simulator's order, which stands for that of arrival
-            if actions.get(name) is not None and (claim := self._read_claim(name, actions[name])):
+            if name in actions and (claim := self._read_claim(name, actions[name])):
                 claims[self._index[name]] = claim
                 self._claimed[self._index[name]] += 1
         load = total_of(claims.values())
@@ -161,6 +178,7 @@ class Arbiter:
         replacements = {agent: action for agent, (action, _) in losers.items() if action is not None}
         for agent in replacements:
             self._gave_way[agent] += 1
+            self._capacity.warn_of_missing_limit(claims[agent])
         return replacements
 
     def _read_claim(self, name: Hashable, action: Any) -> Claim:
@@ -222,11 +240,6 @@ def conflict_metrics(metrics: Mapping[str, float]) -> dict[str, float]:
     return {key: value for key, value in metrics.items() if key.partition("/")[0] in CONFLICT_METRICS}
 
 
-def conflict_summary(means: Mapping[str, float]) -> dict[str, Any]:
-    """Return the ``rate``, the ``fairness``, and each agent's share of ``gave_way``."""
-    return {"rate": means[RATE], "fairness": means[FAIRNESS], GAVE_WAY: gave_way_by_agent(means)}
-
-
 def gave_way_by_agent(metrics: Mapping[str, float]) -> dict[str, float]:
     """Return the agents' entries of an episode's ``metrics``, or of their means, by agent id."""
     prefix = f"{GAVE_WAY}/"
@@ -237,7 +250,9 @@ def describe_conflicts(means: Mapping[str, float]) -> str:
     """Return a line on the mean metrics of some episodes, with the agents that gave way most."""
     ranked = sorted(gave_way_by_agent(means).items(), key=lambda entry: -entry[1])[:_NAMED_AGENTS]
     most = ", ".join(f"{agent} ({100 * share:.3g} %)" for agent, share in ranked if share)
-    return f"{100 * means[GAVE_WAY]:.3g} % of the claims gave way" + (f", most often {most}" if most else "")
+    return f"{100 * means[GAVE_WAY]:.3g} % of the claims gave way" + (
+        f". The highest shares: {most}" if most else ""
+    )
 
 
 def _fit_yield_action(name: Hashable, space: Any, action: Any) -> Any:

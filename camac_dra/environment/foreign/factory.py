@@ -158,7 +158,9 @@ class ForeignFactory:
         except ConfigurationError as error:
             text = str(error)
             kind = FactoryError if isinstance(error, FactoryError) else ConfigurationError
-            raise kind(text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}") from error
+            raise kind(
+                text if re.match(r"environment\.\w+:", text) else f"{SETTING}: {self.path}: {text}"
+            ) from error
 
     def make_for_check(self, *, isolated: bool = False) -> ThirdPartyEnvironment:
         """Create one environment without autoreset, whose indices are free during training and evaluation."""

@@ -119,6 +119,10 @@ class Instance(CheckedEnvironment):
 
     def set_claims(self, claims: ClaimSettings | None) -> None:
         """Settle conflicts by these settings from now on, or raise `ConfigurationError`."""
+        if claims is not None and isinstance(self.env, TurnBasedGame):
+            raise ConfigurationError(
+                "environment.claims: needs agents that act in the same step, but this game is turn-based"
+            )
         self._arbiter = None if claims is None else Arbiter(claims, self._simulator, self.spaces)
 
     def call(self, method: str, *arguments: Any) -> Any:
@@ -147,14 +151,17 @@ class Instance(CheckedEnvironment):
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
         """Advance by one step with actions in the agents' own spaces, after settling their conflicts."""
+        if not self._recipe.isolated:  # even an empty context is measurable in a fast simulator
+            return self._settled_step(actions)
+        with self._recipe.randomness(self.seed, self.steps + 1):
+            return self._settled_step(actions)
+
+    def _settled_step(self, actions: dict[Hashable, Any]) -> Transition:
         if self._arbiter is not None:
             self.yielded = self._arbiter.settle(self, actions)
             actions = actions | {self.spaces.names[agent]: action for agent, action in self.yielded.items()}
         try:
-            if not self._recipe.isolated:  # even an empty context is measurable in a fast simulator
-                return super().step(actions)
-            with self._recipe.randomness(self.seed, self.steps + 1):
-                return super().step(actions)
+            return super().step(actions)
         except ConfigurationError as error:
             self._add_advice(error, self._events_seen != Instance._events)
             raise

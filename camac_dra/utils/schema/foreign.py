@@ -4,7 +4,13 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, Any, Literal, Self
 
-from pydantic import AfterValidator, JsonValue, SerializerFunctionWrapHandler, model_serializer
+from pydantic import (
+    AfterValidator,
+    JsonValue,
+    SerializerFunctionWrapHandler,
+    model_serializer,
+    model_validator,
+)
 
 from camac_dra.utils.schema.base import DOTTED, KEEPS_CODE, CodePath, Positive, Section, setting
 from camac_dra.utils.schema.conditions import If
@@ -141,6 +147,15 @@ class ForeignProblem(Section):
         If.OWN_PROCESS,
         resumable=True,
     )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _keys_as_text(cls, data: Any) -> Any:
+        """Accept a simulator's own agents and resources, such as numbers and tuples, as keys."""
+        if not isinstance(data, Mapping) or data.get("claims") is None:
+            return data
+        mappings = (name for name in RESOLVER_SETTINGS if isinstance(data.get(name), Mapping))
+        return {**data, **{name: {str(key): value for key, value in data[name].items()} for name in mappings}}
 
     @model_serializer(mode="wrap")
     def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
