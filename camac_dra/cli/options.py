@@ -133,6 +133,11 @@ DEMAND_TABLE = {
         "Set the length of a time step, such as '15min'. Pass 'auto' to derive the length from the job "
         "durations and --patience. The 'plan' command uses 'auto' by default.",
     ),
+    "--max_dropped": option(
+        "PERCENT",
+        "Leave out unusable rows if they hold at most this share of the demand. The default is 2.",
+        type=float,
+    ),
 }
 
 

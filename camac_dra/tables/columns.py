@@ -72,6 +72,7 @@ class Column:
     local: bool = True  # whether the times have no UTC offset
     unit: float | None = None  # the factor of the numbers' unit: 1024 for Ki, 1 for kWh
     unclear: str = ""  # an example of an ambiguous cell
+    doubt: str = ""  # why the values cannot serve as amounts, with the remedy
     utc_offset: float = 0.0  # seconds by which times are ahead of UTC, unless they are local
     decimal: Choice = field(default_factory=Choice)  # of numbers
 

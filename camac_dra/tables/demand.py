@@ -47,6 +47,7 @@ class Demand:
     irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
     time_columns: Sequence[str] = ()  # the headings of the columns that gave the times
+    doubts: Sequence[str] = ()  # why this reading may be wrong, each with its remedy
 
     def __post_init__(self) -> None:
         """If no units were given, mark the unit of each resource as unknown."""

@@ -33,7 +33,8 @@ class Columns:
     Each column is given by its heading or its number. A field that is None is inferred from the table.
 
     - ``time`` may list several columns, separated by commas. The prefix "dmy:" or "mdy:" says whether dates
-      begin with the day or the month. A prefix such as "hours:" gives the unit of numeric times.
+      begin with the day or the month. A prefix such as "hours:" gives the unit of numeric times
+      and durations.
     - ``agent`` and ``resource`` may be "none" if the table has no such column.
     - ``amount`` may list several columns too, or may be "rows" to count each row as 1.
 
@@ -55,6 +56,7 @@ class Columns:
     sheet: str | None = None  # of a workbook
     quota: str | None = None  # the column with each agent's quota
     step: str | None = None  # such as 15min, or "auto": short enough for sessions and deadlines
+    max_dropped: float | None = None  # the percentage of the demand that unusable rows may hold; by default 2
 
 
 @dataclass(frozen=True)

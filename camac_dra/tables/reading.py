@@ -13,7 +13,7 @@ Shapes: J rows, T steps, N agents, R resources, A amount columns.
 """
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from itertools import product
@@ -36,7 +36,7 @@ from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.inference.units import is_energy, units_of
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
 from camac_dra.tables.io.files import read_cells, sheets_of
-from camac_dra.tables.options import ROWS, Columns, RoleOverrides, day_first
+from camac_dra.tables.options import AGGREGATIONS, ROWS, Columns, RoleOverrides, day_first
 from camac_dra.tables.row_forms import steps_of
 from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
@@ -46,7 +46,8 @@ from camac_dra.tables.sacct import with_sacct_roles
 from camac_dra.tables.slurm import is_sacct, truncation_warning
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import Table, refuse_doubts
+from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
 
 _MAX_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
@@ -62,7 +63,11 @@ _MAX_FILLED_STEPS = 5  # the longest gap between readings that is forward-filled
 
 
 def read_demand(
-    path: str | Path, columns: Columns | None = None, *, deadlines: Sequence[float] = ()
+    path: str | Path,
+    columns: Columns | None = None,
+    *,
+    deadlines: Sequence[float] = (),
+    ask: Callable[[str, str, str], Any] | None = None,
 ) -> Demand:
     """Read the demand from a table in any supported format and layout.
 
@@ -71,12 +76,24 @@ def read_demand(
         columns: overrides for the column roles and the step length; the rest is inferred.
         deadlines: the times for which work can wait, in seconds. If the step length is ``auto``, a length
             that divides every deadline is chosen where possible.
+        ask: takes a role and two values for its option that fit equally well, and returns the right one.
 
     Raises:
-        TraceError: the file is not a table, or a cell or column is ambiguous. The message gives the file,
-            the line, the value and the remedy.
+        TraceError: the file is not a table, or a cell or column is ambiguous. The message lists every
+            doubt with its remedy.
     """
     columns = columns or Columns()
+    demand = guess_demand(path, columns, deadlines)
+    while ask is not None and demand.close:
+        role, values = next(iter(demand.close.items()))
+        columns = replace(columns, **{role: ask(role, *values)})
+        demand = guess_demand(path, columns, deadlines)
+    refuse_doubts(demand.doubts)
+    return demand
+
+
+def guess_demand(path: str | Path, columns: Columns, deadlines: Sequence[float] = ()) -> Demand:
+    """Return the likeliest reading of a table, whatever its `Demand.doubts`."""
     choice = StepChoice.of(columns.step, deadlines)
     try:
         return _read(path, columns, choice)
@@ -118,6 +135,13 @@ def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
 
 def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     table = _read_long_table(path, columns)
+    try:
+        return _demand_in(table, columns, choice)
+    except TraceError as error:
+        raise TraceError("\n".join([*table.doubts, str(error)])) from None
+
+
+def _demand_in(table: Table, columns: Columns, choice: StepChoice) -> Demand:
     if is_sacct(table.in_file):
         table = with_sacct_roles(table, columns)
     overrides = RoleOverrides.of(table, columns)
@@ -125,7 +149,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     quotas, parts = _apply_kind_and_quota(roles, table, overrides)
     roles.sessions = choice.made and _are_sessions(roles, overrides)
     rows = usable_rows(roles, table)
-    grid = steps_of(rows, roles, choice, table.notes)
+    table.check_losses(columns.max_dropped)
+    grid = steps_of(rows, roles, choice, table)
     agents, resources, places = _index_cells(roles, rows)
     shape = _count_steps(grid, rows), len(agents), len(resources)
     _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
@@ -151,8 +176,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     if not amounts.any():
         names = abridge(repr(one.name) for one in roles.amounts)
         raise TraceError(
-            f"{path}: the table has no demand, because no value in {names} is above 0. Select another column "
-            "with --amount COLUMN"
+            f"{table.name}: the table has no demand, because no value in {names} is above 0. Select another "
+            "column with --amount COLUMN"
         )
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
@@ -172,7 +197,25 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
         *summary(demand, roles, grid.form, rows.end if grid.form in LASTING else ()),
         *table.notes,
     ]
+    _doubt_close_calls(roles, table, demand)
+    demand.doubts = table.doubts
     return demand
+
+
+def _doubt_close_calls(roles: Roles, table: Table, demand: Demand) -> None:
+    """Add a doubt for each role whose runner-up gives another demand.
+
+    Another agent or resource column only groups the same demand differently. Nor do other columns matter if
+    each is a resource of its own, or if only the chosen ones are named as demand.
+    """
+    best, other = ({*option.split(",")} for option in roles.close.get("amount", ("", "")))
+    are_columns = not any(name == ROWS or name.partition(":")[0] in AGGREGATIONS for name in best | other)
+    is_named = best < other and all(has_topic(name, "core") == (name in best) for name in other)
+    is_clear = are_columns and (is_named or (roles.resource is None and len(demand.resources) > 1))
+    for role, values in roles.close.items():
+        if role == "time" or (role == "amount" and not is_clear):
+            options = " or ".join(f"--{role} {shell.quote(value)}" for value in values)
+            table.doubt(f"the {role} is ambiguous. Pass {options}")
 
 
 def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
@@ -200,12 +243,7 @@ def _remap_indices(
 
 
 def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Record in ``roles.close`` that the user may prefer to measure demand by simply counting rows.
-
-    This concerns tables that have end times or durations, but no clear amount column. By default, each row
-    is a job that occupies one unit of a resource until it ends (``--amount held:rows``). The alternative is
-    to count each row only in the step in which it starts (``--amount rows``).
-    """
+    """Offer ``--amount rows`` beside ``held:rows``, if rows may have an end but have no clear amount."""
     unnamed = (
         end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
     )
@@ -362,15 +400,8 @@ def _mean_readings(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.nd
 def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
     """Remove the agents whose amounts (T, N, R) are the sum of other agents' amounts.
 
-    Normally, the sum must match step by step. For an agent with a name such as "Total", it is enough that the
-    amounts match when added up over all steps. This catches totals that are reported once per week, or once
-    at the end of the table.
-
-    A total sometimes leaves exactly one agent out of its sum, as when "Total" is "North" plus "South" and the
-    table also lists "Online". If "Online" never exceeds "Total", it is assumed to be counted within "North"
-    and "South" already, and is removed too.
-
-    To apply the same rules to resources, swap the last two axes of ``amounts``.
+    The module's docstring has the rules. The sum must match in each step, or only over all steps for a name
+    such as "Total", which may be reported once a week. For resources, swap the last two axes of ``amounts``.
     """
     named = [n for n, name in enumerate(agents) if is_total_label(name)]
     totals = amounts.sum(axis=0)  # (N, R)

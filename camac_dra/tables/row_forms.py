@@ -15,9 +15,10 @@ import re
 
 import numpy as np
 
-from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
+from camac_dra.tables.cells.headings import is_code, is_submission, unit_of_time, unit_time, words
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.inference.durations import are_held, names_held_units
+from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.inference.durations import are_held, names_held_units, unit_doubt
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
@@ -25,17 +26,21 @@ from camac_dra.tables.options import ROWS
 from camac_dra.tables.rows.clock_changes import remove_clock_shifts
 from camac_dra.tables.rows.selection import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
+from camac_dra.tables.table import Table
 from camac_dra.utils import shell
+from camac_dra.utils.errors import TraceError
 
 _MIN_HELD_STEPS = 0.1  # rows without a size are jobs only if they last more than this share of a step
 _MAX_SUBSTEPS = 12  # a step is split into at most this many for jobs shorter than a step
 _INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
 _OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
 _MAX_STRAYS = 5  # overdue rows that may still be exceptions
+_YEAR = 365 * DAY
+_MAX_YEARS = 2  # of plain times in seconds; more suggests milliseconds
 _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to 00:14
 
 
-def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> Grid:
+def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid:
     """Choose the grid of time steps for a table.
 
     The returned grid also records whether the rows represent jobs, events or another kind of record.
@@ -43,7 +48,14 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     Raises:
         TraceError: the requested step length does not suit the rows.
     """
-    grid = _infer_grid(rows, roles, notes)
+    notes = table.notes
+    is_format_unit = table.roles and roles.unit == 1.0  # its seconds were turned into dates
+    if roles.unit and not is_format_unit and (table.runtime or {*rows.end} <= {*roles.when.end}):
+        raise TraceError(
+            f"{table.name}: --time: a unit applies only to plain numbers, but {','.join(roles.when.names)!r} "
+            "contains dates or times of day. Remove the prefix"
+        )
+    grid = _infer_grid(rows, roles, table)
     _set_form(grid, rows, roles, choice, notes)
     set_step(grid, rows, choice, roles, notes)
     if grid.form is Form.SPREAD:
@@ -55,12 +67,26 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
         fall = "falls between two steps and is" if between == 1 else "fall between two steps and are"
         notes.append(f"{between:,} of {len(rows.times):,} rows {fall} counted in the earlier one.")
-    if grid.form is Form.EVENTS and are_held(roles) and names_held_units(roles):
-        notes.append(
-            "No end or duration was found, so each row counts only in the step in which it begins. This "
-            "understates the demand of longer jobs. Add a column with their end or runtime."
+    if _lack_runtimes(grid, rows, roles, table):
+        option = shell.quote(f"sum:{','.join(one.name for one in roles.amounts)}")
+        table.doubt(
+            "the rows seem to be jobs, but no column gives their runtime or end, so no capacity follows. Add "
+            f"one, or name it with --time START,END. If the amounts are used up, pass --amount {option}"
         )
     return grid
+
+
+def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
+    """Return whether the rows request units such as GPUs, without saying for how long."""
+    if roles.how or rows.counted or grid.form in LASTING or not names_held_units(roles):
+        return False
+    has_job_ids = any(
+        "job" in words(one.name) and one.distinct == len(one.codes) and is_code(one.name)
+        for one in table.columns
+    )
+    begin = roles.when.has_topic("start") and not roles.readings
+    requests = has_job_ids or begin or is_submission(roles.when.names[0])
+    return grid.form is Form.EVENTS or (requests and rows.durations is None)
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
@@ -85,18 +111,18 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
             grid.form = Form.SPREAD
 
 
-def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
+def _infer_grid(rows: Rows, roles: Roles, table: Table) -> Grid:
     """Return the grid of steps, and adjust the rows' times for daylight saving and uneven months."""
     dates = roles.when.dates
     submitted = rows.durations is not None and is_submission(roles.when.names[0])  # jobs keep exact times
     months = None
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
-        notes.append("Each month is one step, and the steps are numbered.")
+        table.notes.append("Each month is one step, and the steps are numbered.")
         rows.times = months - months.min()
         rows.durations = None
         dates = False
     elif dates and not submitted and (steady := remove_clock_shifts(rows.times)) is not None:
-        notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
+        table.notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
         rows.times = steady
     readings = roles.how == "mean" or (roles.readings and roles.how != "held")
     grid = find_grid(rows.times, rows.series(), dates=dates, unit=roles.when.unit, readings=readings)
@@ -106,22 +132,17 @@ def _infer_grid(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
         grid.first_month = np.datetime64(int(months.min()), "M")
     if grid.seconds and not (dates or roles.when.note or unit_of_time(roles.when.names[0], 0.0)):
         name = roles.when.names[0]
-        other = shell.quote(",".join([f"hours:{name}", *(roles.when.end if roles.ends else ())]))
-        notes.append(f"{name!r} has no time unit, so seconds are assumed. For hours, pass --time {other}")
+        if _YEAR / 60.0 < np.ptp(rows.times) < _MAX_YEARS * _YEAR:  # as minutes, they would span years
+            table.notes.append(f"{name!r} has no time unit, and only seconds fit its range.")
+        else:
+            table.doubt(unit_doubt(name, [name, *(roles.when.end if roles.ends else ())]))
     if roles.when.unit_is_named:
         grid.seconds = grid.seconds or grid.step * roles.when.unit
     return grid
 
 
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
-    """Mark the rows as jobs that occupy resources for their duration, if their durations justify it.
-
-    The grid and the rows are left unchanged in two cases, unless the user passed ``--amount held:...``:
-
-    - Each row lasts exactly one step, so it is simply the demand of that step.
-    - The rows are very short, and do not state a job size such as a number of CPUs. If ``however_short`` is
-      true, only a typical duration of 0 counts as very short.
-    """
+    """Mark the rows as jobs that occupy resources for their duration, if their durations justify it."""
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
     if not len(steps) or not steps.any():
@@ -171,12 +192,7 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
 
 
 def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return each job's duration (J,), filling in the durations of jobs that have no end time.
-
-    A job without an end time is normally assumed to run until the end of the table. Such a job is overdue if
-    it would then run much longer than any finished job. If most of the jobs without an end time are overdue,
-    all of them are treated as cancelled instead.
-    """
+    """Return each job's duration (J,), filling in the durations of jobs that have no end time."""
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     unknown = np.isnan(durations)
     running = np.isinf(durations)

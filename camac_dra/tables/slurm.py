@@ -16,7 +16,10 @@ from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.io.files import Cells
 
-_EACH = {"n": ("node", r"(?i)(req|alloc|n)?nodes"), "c": ("core", r"(?i)(req|alloc|n)?cpus")}
+_EACH = {  # by the suffix of memory: the field to export, and the headings that serve
+    "n": ("NNodes", r"(?i)(req|alloc|n)?nodes|\w+TRES node"),
+    "c": ("NCPUS", r"(?i)(req|alloc|n)?cpus|\w+TRES cpu"),
+}
 _TRES = r"(Alloc|Req)TRE[S+]"
 _OWNER = r"Account|User|Group|Partition|QOS"
 
@@ -58,24 +61,19 @@ def truncation_warning(heading: str) -> str:
     return f"sacct truncated cells in {heading!r}, so {effect}. Export the jobs with --parsable2."
 
 
-def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) -> Column:
-    """Convert a column of memory per node or per core to each job's total memory.
-
-    Any other column is returned unchanged.
-    """
+def memory_of_jobs(column: Column, columns: Sequence[Column]) -> Column:
+    """Convert a column of memory per node or per core to each job's total memory."""
     if column.kind is not Kind.NUMBER or not SLURM_MEMORY.search(column.name):
         return column
     factor = np.ones(len(column.codes))  # (J,)
-    for suffix, (unit, heading) in _EACH.items():
+    for suffix, (field, heading) in _EACH.items():
         each = column.rows(pc.ends_with(column.texts, suffix).to_numpy(zero_copy_only=False)) == 1
         counts = [one.rows() for one in columns if one.whole and re.fullmatch(heading, one.name)]
         if counts:  # a job that never started was allocated none
             factor[each] = np.fmax.reduce([*counts, factor])[each]
         elif each.any():
-            notes.append(
-                f"{column.name!r} is given per {unit}, but no column has the number of {unit}s. One {unit} "
-                "per job is assumed."
-            )
+            doubt = f"{column.name!r} is given per node or CPU, so the export needs the field {field}"
+            return replace(column, doubt=f"{doubt}. Add it, or select other resources with --amount COLUMN")
     if (factor == 1).all():
         return column
     return replace(numeric_column(column.name, column.rows() * factor), unit=column.unit)

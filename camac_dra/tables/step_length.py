@@ -107,12 +107,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 
 
 def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
-    """Return the step length, in seconds, to use for ``--step auto``.
-
-    The preferred length is the longest that meets two conditions. Every deadline must be a whole number of
-    steps. If the rows are charging sessions of electric vehicles, a step must also be shorter than most of
-    the sessions.
-    """
+    """Return the step length, in seconds, to use for ``--step auto``."""
     unit = roles.when.unit
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
@@ -133,11 +128,7 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the longest step, in seconds, that suits a table of electric vehicle charging sessions.
-
-    The step is short enough for 90 % of the sessions to last at least two steps, but is never shorter than a
-    minute. Return infinity if the rows are not charging sessions.
-    """
+    """Return the longest step, in seconds, that suits a table of electric vehicle charging sessions."""
     if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf
     durations = rows.durations[np.isfinite(rows.durations) & (rows.durations > 0.0)]
@@ -145,10 +136,7 @@ def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
 
 
 def _max_steps(form: Form, roles: Roles) -> float:
-    """Return the maximum number of steps for which planning is still fast.
-
-    The maximum is lower if there are more resources, because each resource is simulated separately.
-    """
+    """Return the maximum number of steps for which planning is still fast."""
     resources = roles.resource.distinct if roles.resource else len(roles.amounts) if roles.agent else 1
     series = math.prod(one.distinct for one in (roles.agent, roles.resource) if one) * len(roles.amounts)
     steps = _MAX_JOB_STEPS if form is Form.JOBS else _MAX_STEPS

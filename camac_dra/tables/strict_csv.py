@@ -122,11 +122,15 @@ class Trace:
             return np.array([names.setdefault(name, len(names)) for name in here])[codes]
 
         codes = self._convert_column(column, convert, np.int32)
-        if twins := find_case_duplicates(names):
-            rule = "which differ only in case but are treated as different names"
-            self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
         text = pd.Categorical.from_codes(codes, pd.Index(list(names), dtype=str))
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
+
+    def identifiers(self, column: str) -> pd.CategoricalIndex:
+        """Return a column of names as `text` does, but refuse names that differ only in case."""
+        names = self.text(column)
+        if twins := find_case_duplicates(names.unique()):
+            self.refuse(names == twins[1], column, f"must not differ only in case from {twins[0]!r}")
+        return names
 
     def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
         """Look up each cell of a column in the list of ``known`` names, and return the indices (J,).
@@ -215,24 +219,20 @@ class Trace:
                 f"{self._path}, line {self._header.line}: the header must contain {', '.join(wrong)} "
                 f"exactly once, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
             )
-        self._check_unused(required, optional)
-
-    def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
-        """Warn about ignored columns that the user probably meant to be read.
-
-        A column causes a warning if it has the same name as a column that is used. It also causes a warning
-        if its name resembles that of an optional column that is missing from the file.
-        """
-        requested = [*required, *optional]
-        used = {self.columns.index(name): folded(name) for name in requested if name in self.columns}
         missing = [name for name in optional if name not in self.columns]
-        for index, heading in enumerate(self._header.names):
-            if index in used:
-                continue
-            if folded(heading) in used.values():
-                self.warn(f"column {index + 1}, {heading!r}, is ignored: another column has the same name.")
-            elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
-                self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
+        requested = {folded(name) for name in (*required, *optional)}
+        doubts = []
+        for index, heading in enumerate(map(folded, self._header.names)):
+            alike = [name for name in missing if name[:1] == heading[:1]]  # "account" is no "count"
+            column = f"column {index + 1}, {self._header.names[index]!r},"
+            if heading in requested and heading in map(folded, self._header.names[:index]):
+                doubts.append(f"{column} has the same name as another. Remove one")
+            elif heading not in requested and (
+                near := difflib.get_close_matches(heading, alike, 1, _SIMILAR)
+            ):
+                doubts.append(f"{column} would be ignored. Call it {near[0]!r}, or remove it")
+        if doubts:
+            raise TraceError("\n".join(f"{self._path}: {doubt}" for doubt in doubts))
 
     def _scan_rows(self) -> list[decimals.Clues]:
         """Count the rows, store the first row or the only chunk, and return clues to decimal separators."""
@@ -326,12 +326,7 @@ def _is_numeric(cells: pa.Array) -> bool:
 
 
 def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:
-    """Return the headings, respelled to match the ``requested`` column names.
-
-    A heading matches a requested name if the two are equal after normalisation with `folded`. For example,
-    the heading "Amount" becomes "amount" if that name is requested. If another heading already equals the
-    name exactly, only that heading matches. Headings that resemble no requested name are normalised.
-    """
+    """Return the headings, respelled to match the ``requested`` column names."""
     inexact = {folded(name): name for name in requested if name not in headings}
     taken = {folded(name) for name in requested}
     return [

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.tables.cells.headings import is_total_label
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, parse_columns
@@ -21,6 +22,7 @@ from camac_dra.utils.tabular.decimals import OTHER
 from camac_dra.utils.tabular.layout import plain_heading
 
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows
+MAX_STRAYS = 2  # unusable rows that any table may have
 
 
 @dataclass
@@ -36,6 +38,8 @@ class Table:
     in_file: Sequence[str] = ()  # the original headings, before columns were split or unpivoted
     cut_amounts: Sequence[str] = ()  # columns that were emptied, since sacct cut their cells short
     runtime: Column | None = None  # in seconds, if the format defines it
+    doubts: list[str] = field(default_factory=list)  # see `doubt`
+    losses: dict[str, float] = field(default_factory=dict)  # by fault: the share of the demand that it cost
 
     @classmethod
     def of(
@@ -50,9 +54,9 @@ class Table:
         cells, cut = drop_truncated_amounts(cells)
         columns = parse_columns(cells, decimal, day_first=day_first)
         lines = np.arange(len(columns[0].codes), dtype=np.int32)
-        notes = list(cells.notes)
-        columns = [memory_of_jobs(column, columns, notes) for column in columns]
-        table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
+        columns = [memory_of_jobs(column, columns) for column in columns]
+        table = cls(name, columns, lines, cells.place_of, list(cells.notes), cells.roles, cells.names, cut)
+        table.losses |= cells.losses
         table._note_doubtful_decimals()
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
@@ -67,8 +71,18 @@ class Table:
         if not timeless.any() or is_sacct(cells.names):  # a pending job may have no time yet
             return table
         table.check_date_order(times[0])
-        table.leave_out(timeless, "no time in", times[0])
+        table.leave_out(timeless, "no time in", times[0], stakes=table.records())
         return table.only(~timeless)
+
+    def records(self) -> np.ndarray:
+        """Return a mask (J,) of the rows that may hold demand: totals and lines of text do not."""
+        numbers = [np.isfinite(one.rows()) for one in self.columns if one.kind is Kind.NUMBER]
+        records = np.any(numbers, axis=0) if numbers else np.ones(len(self.lines), bool)
+        for column in self.columns:
+            if column.kind is Kind.NAME or (column.kind is Kind.TIME and np.isnan(column.values).any()):
+                totals = [any(map(is_total_label, text.split())) for text in column.names()]
+                records &= column.rows(np.array(totals, float)) != 1.0
+        return records
 
     def only(self, these: np.ndarray) -> Table:
         """Return the table restricted to the rows in a mask (J,)."""
@@ -99,11 +113,17 @@ class Table:
         """Return the column with the given name."""
         return next(column for column in self.columns if column.name == name)
 
+    def doubt(self, message: str) -> None:
+        """Record a reason to refuse the table, with its remedy. Reading goes on, to find the others."""
+        self.doubts.append(f"{self.name}: {message}")
+
     def check_unambiguous(self, column: Column, time_columns: Sequence[str] = ()) -> None:
-        """Raise `TraceError` if a cell of ``column`` can be read in two ways, as 01/02/2024 or 1,234 can.
+        """Add a doubt if a cell of ``column`` can be read in two ways, as 01/02/2024 or 1,234 can.
 
         If the time spans several columns, the message's advice needs their names, ``time_columns``.
         """
+        if column.doubt:
+            self.doubt(column.doubt)
         if column.unclear:
             selection = ",".join(time_columns) or column.name
             dmy, mdy = (shell.quote(f"{order}:{selection}") for order in ("dmy", "mdy"))
@@ -112,7 +132,7 @@ class Table:
                 Kind.NUMBER: "the separator may mark thousands or decimals. Pass --decimal , or --decimal .",
             }[column.kind]
             place = self._locate_text(column, column.unclear)
-            raise TraceError(
+            self.doubts.append(
                 f"{self.name}, {place}: {column.unclear!r} in {column.name} is ambiguous: {doubt}"
             )
 
@@ -150,12 +170,14 @@ class Table:
         *,
         option: str = "",
         most: float = _MAX_UNUSABLE_SHARE,
-        work: Mapping[str, np.ndarray] | None = None,
+        stakes: np.ndarray | None = None,
+        is_work: bool = False,
+        weight: float = 1.0,
     ) -> None:
         """Add a note that tells the user that the rows marked in ``wrong`` (J,) are unusable and left out.
 
-        This method only reports the rows; the caller removes them. For jobs, ``work`` gives each row's size
-        times its runtime (J,), by amount column.
+        This method only reports the rows; the caller removes them. Their share of the ``stakes`` (J,), times
+        ``weight``, goes into `losses`. A few rows are exempt, unless the stakes are jobs' work (``is_work``).
 
         Raises:
             TraceError: the fraction of unusable rows exceeds ``most``. If ``option`` names a command-line
@@ -171,17 +193,24 @@ class Table:
         if number > most * len(wrong):
             hint = f". If that is the wrong column, pass {option}" * bool(option)
             raise TraceError(f"{self.name}: has too many unusable rows: {problem}{hint}")
-        self.notes.append(f"{problem}: left out.{_describe_work(wrong, work) if work else ''}")
+        self.notes.append(f"{problem}: left out.")
+        if stakes is not None and (is_work or np.count_nonzero(stakes[wrong] > 0) > MAX_STRAYS):
+            self.losses[problem] = weight * np.nansum(stakes[wrong]) / (np.nansum(stakes) or 1.0)
+
+    def check_losses(self, limit: float | None) -> None:
+        """Add a doubt if unusable rows cost more than ``limit`` per cent of the demand, by default 2."""
+        if limit is not None and not 0.0 <= limit <= 100.0:
+            raise TraceError(f"--max_dropped: must be a percentage from 0 to 100, got {limit:g}")
+        if (lost := 100.0 * min(sum(self.losses.values()), 1.0)) > (2.0 if limit is None else limit):
+            faults = "; ".join(fault for fault, share in self.losses.items() if share)
+            remedy = f"Correct them, or pass --max_dropped {np.ceil(lost):g} to leave them out"
+            self.doubt(f"{faults}. That is about {lost:.1f}% of the demand. {remedy}")
 
 
-def _describe_work(rows: np.ndarray, work: Mapping[str, np.ndarray]) -> str:
-    """Return a sentence on the share of the known work that the rows in a mask (J,) hold."""
-    shares = [
-        f"{np.nansum(own[rows]) / np.nansum(own):.1%} of the work in {name!r}"
-        for name, own in work.items()
-        if np.nansum(own) and np.isfinite(own[rows]).any()
-    ]
-    return f" That is {abridge(shares)}." if shares else " The work in such rows is unknown."
+def refuse_doubts(doubts: Sequence[str]) -> None:
+    """Raise `TraceError` with a line for each doubt, if there are any."""
+    if doubts:
+        raise TraceError("\n".join(dict.fromkeys(doubts))) from None
 
 
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:

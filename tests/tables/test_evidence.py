@@ -6,14 +6,15 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables import Columns, Demand
+from camac_dra.tables.reading import guess_demand
 
 HOURS = pd.date_range("2024-03-01", periods=400, freq="h")
 
 
 def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     table.to_csv(folder / "table.csv", index=False)
-    return read_demand(folder / "table.csv", Columns(**columns))
+    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
 
 
 @pytest.mark.parametrize("long", [False, True], ids=["in columns", "in rows"])

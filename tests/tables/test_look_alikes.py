@@ -7,10 +7,10 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.run import main
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.io import files
+from camac_dra.tables.reading import guess_demand
 from camac_dra.utils.errors import TraceError
 from tests.tables.synthetic import counts, event_times_after
 
@@ -23,7 +23,7 @@ def event_times(rows: int = 400, days: int = 20) -> pd.DatetimeIndex:
 
 def demand_of(folder: Path, table: Mapping[str, object], **columns: str) -> Demand:
     pd.DataFrame(table).to_csv(folder / "table.csv", index=False)
-    return read_demand(folder / "table.csv", Columns(**columns))
+    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
 
 
 def notes_of(demand: Demand) -> str:
@@ -123,8 +123,7 @@ def test_submit_time_is_preferred_to_a_column_of_small_numbers(tmp_path: Path) -
     demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
     assert demand.notes[0].startswith("when      submit_time")
     assert "duration (" not in notes_of(demand)
-    note = "'submit_time' has no time unit, so seconds are assumed. For hours, pass --time hours:submit_time"
-    assert note in demand.notes
+    assert "'submit_time' has no time unit. Pass --time seconds:submit_time" in demand.doubts[0]
 
 
 def test_receipt_number_is_not_mistaken_for_a_cumulative_counter(tmp_path: Path) -> None:
@@ -179,17 +178,6 @@ def test_ocpp_transactions_use_the_difference_of_their_meter_readings(tmp_path: 
     demand = demand_of(tmp_path, table | {"meterStart": stop - used, "meterStop": stop})
     assert demand.agents == ["CP0", "CP1", "CP2", "CP3"]
     assert demand.amounts.sum() == used.sum()
-
-
-def test_commands_suggested_by_init_keep_the_original_options(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    demand_of(tmp_path, {"time": HOURS, "power": counts(), "utilization": counts() / 1000})
-    output = str(tmp_path / "new.yaml")
-    assert main(["init", str(tmp_path / "table.csv"), "--patience", "4h", "--output", output]) == 0
-    shown = capsys.readouterr().out
-    assert "--patience 4h --output FILE.yaml --amount power\n" in shown
-    assert all(way in shown for way in ("mean:COLUMN", "sum:COLUMN", "--amount rows"))
 
 
 def test_summary_says_whether_empty_cells_count_as_missing_readings_or_as_zero_demand(tmp_path: Path) -> None:
@@ -418,8 +406,8 @@ def test_time_option_sets_the_unit_of_numeric_times(tmp_path: Path, arrival: np.
 
 def test_time_option_accepts_a_unit_prefix_only_for_numeric_times(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
-    assert "--time 'hours:arrival time'" in notes_of(demand_of(tmp_path, table))
-    with pytest.raises(TraceError, match="'days:' applies only to plain numbers, but 'at' contains dates"):
+    assert "--time 'seconds:arrival time'" in demand_of(tmp_path, table).doubts[0]
+    with pytest.raises(TraceError, match="a unit applies only to plain numbers, but 'at' contains dates"):
         demand_of(tmp_path, {"at": HOURS, "tokens": counts()}, time="days:at")
 
 

@@ -108,20 +108,23 @@ def test_times_in_several_columns_survive_a_clock_change(headings: str, row: str
 
 
 @pytest.mark.parametrize(
-    ("heading", "cells", "start", "asks"),
+    ("heading", "cells", "start"),
     [
-        ("Time Zone", ["EST", "EDT"], "15 05:00", False),
-        ("tz", ["+02:00", "+02:00"], "14 22:00", False),
-        ("tz", ["IST", "IST"], "15 00:00", True),
-        ("tz", ["CET", "JST"], "15 00:00", True),
-        ("zone", ["PT", "PT"], "15 00:00", False),
-        ("country", ["EST", "EST"], "15 00:00", False),
+        ("Time Zone", ["EST", "EDT"], "15 05:00"),
+        ("tz", ["+02:00", "+02:00"], "14 22:00"),
+        ("zone", ["PT", "PT"], "15 00:00"),
+        ("country", ["EST", "EST"], "15 00:00"),
     ],
 )
-def test_a_column_sets_only_a_clear_zone(heading: str, cells: list[str], start: str, asks: bool) -> None:
+def test_a_column_sets_only_a_clear_zone(heading: str, cells: list[str], start: str) -> None:
     table = read({"time": HOURS, heading: cells * 15, "price": PRICES})
     assert first_start(table) == start
-    assert any("--price_timezone" in note for note in table.notes) == asks
+
+
+@pytest.mark.parametrize("cells", [["IST", "IST"], ["CET", "JST"]])
+def test_a_column_of_unknown_zones_is_refused(cells: list[str]) -> None:
+    with pytest.raises(TraceError, match=r"'tz' .* does not name one known zone. .* --price_timezone"):
+        read({"time": HOURS, "tz": cells * 15, "price": PRICES})
 
 
 def test_repeated_quarter_hours_are_averaged_if_the_zone_is_unknown() -> None:
@@ -161,9 +164,9 @@ def test_zone_is_found_in_a_heading(heading: str, zone: str | None) -> None:
 
 @pytest.mark.parametrize("heading", ["Time (IST)", "Central Asia Standard Time", "Eastern Indonesia Time"])
 def test_an_unknown_zone_is_asked_for(heading: str) -> None:
-    table = read({heading: HOURS, "price": PRICES})
-    assert table.zone_source is None
-    assert "--price_timezone" in table.notes[-1]
+    with pytest.raises(TraceError, match=r"does not name one known zone. Name it with --price_timezone"):
+        read({heading: HOURS, "price": PRICES})
+    assert first_start(read({heading: HOURS, "price": PRICES}, timezone="UTC+5")) == "14 19:00"
 
 
 @pytest.mark.parametrize(

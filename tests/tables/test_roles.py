@@ -6,7 +6,8 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables import Columns, Demand
+from camac_dra.tables.reading import guess_demand
 from camac_dra.utils.errors import TraceError
 from tests.tables.synthetic import counts, event_times_after
 
@@ -19,7 +20,7 @@ def event_times(rows: int = 600, days: int = 20) -> pd.DatetimeIndex:
 
 def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     table.to_csv(folder / "table.csv", index=False)
-    return read_demand(folder / "table.csv", Columns(**columns))
+    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
 
 
 def test_column_with_one_id_per_time_series_is_read_as_the_agent(tmp_path: Path) -> None:

@@ -42,7 +42,7 @@ def job(submit: float, hours: int = 2, wait: float = 0.1, **fields: str) -> dict
 USUAL = [job(n + n * n % 17 / 41) for n in range(120)]
 
 
-def read(folder: Path, rows: list[dict[str, str]], fields: str = FIELDS, **options: str) -> Demand:
+def read(folder: Path, rows: list[dict[str, str]], fields: str = FIELDS, **options) -> Demand:
     names = fields.split(",")
     lines = [names, *([row[name] for name in names] for row in rows)]
     (folder / "jobs.txt").write_text("".join("|".join(line) + "\n" for line in lines))
@@ -66,10 +66,13 @@ def test_such_a_job_counts_in_other_schedulers_logs_too(tmp_path):
 
 
 @pytest.mark.parametrize("fault", [{"Account": ""}, {"Submit": "1970-01-01T00:00:00"}, {"Submit": "soon"}])
-def test_notes_give_the_work_of_rows_that_are_left_out(tmp_path, fault):
-    demand = read(tmp_path, [*USUAL, job(7, 60, **fault)])
+def test_one_unusable_job_with_much_work_is_not_left_out_unasked(tmp_path, fault):
+    rows = [*USUAL, job(7, 60, **fault)]
+    with pytest.raises(TraceError, match=r"20\.0% of the demand.*--max_dropped 20"):
+        read(tmp_path, rows)
+    demand = read(tmp_path, rows, max_dropped=20)
     assert unit_hours(demand) == {"AllocTRES cpu": 960}
-    assert any("left out" in note and "20.0%" in note for note in demand.notes)
+    assert any("left out" in note for note in demand.notes)
 
 
 @pytest.mark.parametrize(
@@ -220,9 +223,8 @@ def test_the_shortest_of_equal_fields_names_the_resource(tmp_path, fields, resou
 @pytest.mark.parametrize("fields", ["Elapsed,gpus", "Start,End,gpus", "Elapsed"])
 def test_regular_jobs_of_other_schedulers_are_selected_as_jobs(tmp_path, fields):
     rows = [row | {"gpus": "1"} for row in (job(-200, 300), *USUAL, job(7, 60, Account=""))]
-    demand = read(tmp_path, rows, f"Account,Submit,{fields}")
+    demand = read(tmp_path, rows, f"Account,Submit,{fields}", max_dropped=11)
     assert list(unit_hours(demand).values()) == [540]
-    assert any("10.0% of the work" in note for note in demand.notes)
 
 
 def test_whole_nodes_stand_for_their_cpus(tmp_path):

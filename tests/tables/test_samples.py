@@ -239,12 +239,13 @@ EXPECTED = {
         ("how much UsageQuantity",),
     ),
 }
+OPTIONS = {"seconds_since_start": Columns(time="seconds:creation_time", amount="sum:cpu_milli")}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", EXPECTED)
 def test_sample_tables_are_read_correctly(name: str) -> None:
-    demand = read_demand(SAMPLES / f"{name}.csv")
+    demand = read_demand(SAMPLES / f"{name}.csv", OPTIONS.get(name))
     expected = EXPECTED[name]
     assert (demand.times[0], len(demand.times), demand.step_seconds) == (
         expected.first,
@@ -280,7 +281,7 @@ def reformatted(name: str, way: str) -> bytes:
 @pytest.mark.parametrize(
     "way", ["capitals", "lower case", "columns reversed", "newest first", "dates with points", "Unicode text"]
 )
-@pytest.mark.parametrize("name", EXPECTED)
+@pytest.mark.parametrize("name", [name for name in EXPECTED if name not in OPTIONS])
 def test_reformatted_sample_gives_the_same_demand(tmp_path: Path, name: str, way: str) -> None:
     (path := tmp_path / "table.csv").write_bytes(reformatted(name, way))
     expected = EXPECTED[name]

@@ -58,6 +58,24 @@ def test_only_an_identical_command_resumes_a_stored_run(train, tmp_path):
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("name", [[], ["--training.name", "mine"]], ids=["derived", "named"])
+def test_replay_with_the_limits_that_were_defaults_is_found_and_keeps_them(train, tmp_path, name):
+    rows = [f"{step},agent_{agent},gpus,1\n" for step in range(30) for agent in range(2)]
+    (tmp_path / "trace.csv").write_text("timestamp,agent_id,resource_type,amount\n" + "".join(rows))
+    problem = {"num_agents": 2, "num_resources": 1, "resource_limits": {"gpus": 3}, "max_episode_length": 10}
+    problem["dynamics"] = {"kind": "replay", "replay": {"demand": "trace.csv"}}
+    (tmp_path / "trace.yaml").write_text(
+        json.dumps({"environment": problem, "training": {"num_episodes": 2}})
+    )
+    command = ["--config", "trace.yaml", "--storage", "kept", *name]
+    limits = {"contention": 1.0, "backlog_limit": 8.0, "max_multiple": 3.0}
+    train(*command, *as_options({f"environment.{key}": value for key, value in limits.items()}))
+    assert "Resuming from" in train(*command)
+    (run,) = (tmp_path / "kept").iterdir()
+    assert "backlog_limit: 8.0" in (run / "config.yaml").read_text()
+
+
+@pytest.mark.slow
 def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_them(train):
     game = [
         "--environment.factory",

@@ -36,28 +36,11 @@ def trace(tmp_path: Path) -> dict[str, Any]:
     }
 
 
-@pytest.mark.slow
-def test_a_trace_that_overflows_the_default_queue_gets_advice_that_works(
-    trace: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    VectorEnvironment(trace | {"backlog_limit": 8.0})
-    assert "environment.backlog_limit" not in caplog.text
-    VectorEnvironment(build_config({"environment": trace}).environment)
-    assert "environment.backlog_limit" in caplog.text
-    assert "set backlog_limit and max_multiple to null, and contention to 0" in caplog.text
-    env = VectorEnvironment(trace | {"backlog_limit": None, "max_multiple": None, "contention": 0.0})
+def test_a_trace_loses_no_work_to_the_synthetic_problems_limits(trace: dict[str, Any]) -> None:
+    env = VectorEnvironment(trace)
     env.reset(0)
     served = [env.step(np.full((1, 10), 9)).info["served"].sum() for _ in range(3)]
     assert served == pytest.approx([100.0] * 3)
-
-
-def test_a_trace_beyond_the_default_request_gets_a_warning(
-    trace: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    VectorEnvironment(trace | {"backlog_limit": None, "max_multiple": 3.0})
-    assert "max_multiple" not in caplog.text
-    VectorEnvironment(trace | {"backlog_limit": None})
-    assert "environment.max_multiple: " in caplog.text
 
 
 @pytest.mark.parametrize("changed_only", [False, True])

@@ -191,11 +191,7 @@ def plan_resource(
 
 
 def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
-    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost.
-
-    A reusable resource, such as GPUs, is billed per hour. A consumable resource is billed per time step,
-    unless its unit includes a period. For example, a resource measured in GB per day is billed per day.
-    """
+    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost."""
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR

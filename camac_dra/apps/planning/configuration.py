@@ -2,17 +2,15 @@
 
 import gzip
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import ExitStack
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.options import Columns
 from camac_dra.tables.prices.alignment import Prices
-from camac_dra.tables.reading import read_demand
-from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, atomic_write_text
@@ -47,29 +45,9 @@ _COSTS = """\
 """
 
 
-def read_interactively(
-    path: Path, columns: Columns, ask: Callable[[str], str], deadlines: Sequence[float] = ()
-) -> Demand:
-    """Read the demand in a table, and prompt the user whenever a column's role is ambiguous.
-
-    ``ask`` shows a question and returns the answer. Each question offers two choices. The answer "2" selects
-    the runner-up column, and any other answer selects the best-scoring column.
-    """
-    demand = read_demand(path, columns, deadlines=deadlines)
-    while demand.close:
-        role, (best, other) = next(iter(demand.close.items()))
-        try:
-            answer = ask(f"Which value is right for --{role}? 1: {best!r}, 2: {other!r} [1] ")
-        except EOFError:  # Ctrl-D
-            answer = ""
-        columns = replace(columns, **{role: other if answer.strip() == "2" else best})
-        demand = read_demand(path, columns, deadlines=deadlines)
-    return demand
-
-
 def as_options(columns: Columns) -> list[str]:
     """Return the command-line arguments that correspond to ``columns``."""
-    options = {f"--{role}": column for role, column in vars(columns).items() if column is not None}
+    options = {f"--{role}": str(value) for role, value in vars(columns).items() if value is not None}
     return [word for pair in options.items() for word in pair]
 
 
@@ -158,19 +136,6 @@ class NewFiles:
                 undo.callback(path.unlink)
             atomic_write_text(self.path, text)
             undo.pop_all()
-
-
-def describe_ambiguities(
-    demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
-) -> Iterator[str]:
-    """Yield each uncertain choice of column, followed by an ``init`` command for each alternative."""
-    for role, names in demand.close.items():
-        others = as_options(replace(columns, **{role: None}))
-        arguments = ["init", source, *others, *extra_options, "--output", "FILE.yaml", f"--{role}"]
-        either = " or ".join(map(repr, names))
-        yield f"The {role} is ambiguous: it may be {either}. To choose, run one of these commands:"
-        for name in names:
-            yield module_command("camac_dra.run", *arguments, name)
 
 
 def configuration(

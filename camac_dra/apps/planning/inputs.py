@@ -290,10 +290,15 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
             "The length of a step is unknown. To plan in hours and weeks, set it with --step, "
             "such as --step 1h."
         )
-    for role, columns in demand.close.items():
-        yield f"The {role} column could be {' or '.join(map(repr, columns))}. Choose one with --{role}."
+    yield from describe_alternatives(demand)
     if demand.has_gaps:
         yield "A few steps have no rows. Because they are rare, they are skipped as missing data."
+
+
+def describe_alternatives(demand: Demand) -> Iterator[str]:
+    """Yield a note for each role that another column could fill."""
+    for role, columns in demand.close.items():
+        yield f"The {role} column could be {' or '.join(map(repr, columns))}. Choose one with --{role}."
 
 
 def _power_scales(demand: Demand) -> np.ndarray:

@@ -51,7 +51,7 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
     the demand is in kWh. If the table lists energy sessions or jobs, the quotas are always rates.
 
     Raises:
-        TraceError: a heading names an unknown period, or names a period while the step length is unknown.
+        TraceError: a period is unknown, or cannot be converted because the step length is.
     """
     step = _MONTH if demand.first_month is not None else demand.step_seconds
     if any(unit.is_consumed for unit in demand.units):
@@ -83,10 +83,15 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
             name = quantity
             scale = _period_seconds(period_match) / period
             notes.append(f"The unit of the quotas is taken from the heading {headings[index]!r}.")
-        elif unit.adds_up and step and (demand.irregular or demand.own_step):
-            scale = (demand.own_step or step) / step
+        elif unit.adds_up and step and demand.irregular:
+            raise TraceError(
+                f"{source}: the quotas of {resource} have no period, and the demand's rows come at any time. "
+                f"Name the period in the quotas' heading, as in '{resource} per week'"
+            )
+        elif unit.adds_up and step and demand.own_step:
+            scale = demand.own_step / step
             notes.append(
-                f"Quotas of {resource} are assumed to be per {format_step(demand.own_step or step)}. "
+                f"Quotas of {resource} are assumed to be per {format_step(demand.own_step)}. "
                 f"For a different period, use a heading such as '{resource} per week'."
             )
         names.append(name)

@@ -202,7 +202,7 @@ def make_plan(
     cost: float | None = None,
     growth: float | None = None,
     late_cost: float | None = None,
-    columns: Mapping[str, str] | None = None,
+    columns: Mapping[str, Any] | None = None,
     step: str | None = None,
 ) -> CapacityPlan:
     """Read a demand table, simulate each sharing rule, and compute the required capacity.
@@ -225,7 +225,7 @@ def make_plan(
         TraceError: a table cannot be read, or the quotas do not match it.
         ConfigurationError: an option is invalid.
     """
-    source = Source(file, Columns(**{"step": step, **(columns or {})}), quotas, patience, worth)
+    source = Source(file, replace(Columns(step=step), **(columns or {})), quotas, patience, worth)
     return CapacityPlan.of(source, Question(in_time, cost, growth, late_cost))
 
 

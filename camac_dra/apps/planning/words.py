@@ -103,10 +103,7 @@ def caveats(case: Case, result: ResourcePlan) -> list[str]:
 
 
 def _unknown_unit_warning(case: Case, result: ResourcePlan) -> list[str]:
-    """Return a warning if the resource's unit is unknown and the reported savings assume hourly billing.
-
-    That assumption would be wrong for a resource that is consumed, such as energy.
-    """
+    """Return a warning if the resource's unit is unknown and the reported savings assume hourly billing."""
     unknown = case.units[result.resource].measure is Measure.UNKNOWN
     if not unknown or result.saved is None or case.step_seconds == HOUR:
         return []

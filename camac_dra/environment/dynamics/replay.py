@@ -20,7 +20,6 @@ from camac_dra.environment.dynamics_api import Records, take_rows
 from camac_dra.environment.state import Past
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
-from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, format_some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -113,24 +112,6 @@ class ReplayDynamics(Queues):
         self._phase = _phase(demand.index, config.day_length)  # (S + 1, 2)
         self._last_start = len(demand) - self.episode_length
         self.starts = np.zeros(num_envs, np.int64)  # (B,)
-        self._warn_of_default_limits()
-
-    def _warn_of_default_limits(self) -> None:
-        """Warn if one step's demand exceeds a limit on queues or requests that the user has not chosen."""
-        problem = self.problem
-        effects = {"backlog_limit": "the overflow of a queue is lost"}
-        if problem.action_type not in ("bids", "priority"):
-            effects["max_multiple"] = "agents cannot request more, even if capacity is free"
-        peak = self._demand.max(axis=0)  # (N, R)
-        for name, effect in effects.items():
-            limit = getattr(problem, name)
-            is_default = limit is not None and name not in problem.model_fields_set
-            if is_default and (peak > limit * self.constraints.fair_share).any():
-                warn_once(
-                    f"environment.{name}: {self.settings.demand} has demand beyond the default of {limit:g} "
-                    f"fair shares, and {effect}. If all work can wait and use the whole capacity, set "
-                    "backlog_limit and max_multiple to null, and contention to 0"
-                )
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Choose the part of the trace that each environment replays in its new episode."""

@@ -18,7 +18,6 @@ from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.linear_programme import Solver
 from camac_dra.tables.event_times import EventTimes
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.tabular import decimals
 
 PARTS = 100  # a GPU card is shared in hundredths
@@ -43,7 +42,7 @@ class Workload:
             TraceError: a column is missing, or a value is invalid. The message names the file and line.
         """
         trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"])
-        model = trace.text("model")
+        model = trace.identifiers("model")
         names = list(model.categories)
         cpu = _read_integers(trace, "cpu_milli")
         trace.refuse(cpu < 1000, "cpu_milli", "must be at least 1000 (one core, in millicores)")
@@ -111,18 +110,12 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
         [_read_integers(trace, "cpu_milli"), _read_integers(trace, "memory_mib"), num_cards, part, accepted],
         axis=1,
     )
-    if missing := [name for name in times if name not in trace.columns]:
-        if len(missing) == 1:
-            trace.warn(f"pod lifetimes are ignored, because the column {missing[0]} is missing.")
+    if not {*times} <= {*trace.columns}:
         return _repeat_by_count(trace, rows), None
-    if "count" in trace.columns:
-        trace.warn(
-            "count is ignored, because the file has the columns 'creation_time' and 'deletion_time'. In such "
-            "a file, each row describes exactly one pod."
-        )
     created, deleted = _read_lifetimes(trace)
     trace.refuse(deleted < created, "deletion_time", "must not be before creation_time")
     order = np.argsort(created, kind="stable")  # many published lists are not sorted by time
+    order = np.repeat(order, _read_integers(trace, "count")[order]) if "count" in trace.columns else order
     rows = rows[order]
     created = created[order]
     deleted = deleted[order]
@@ -139,23 +132,15 @@ def _read_lifetimes(trace: Trace) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
-    """Return one bitmask per pod (J,), in which bit i is set if the pod can run on GPU model ``models[i]``.
-
-    A pod whose ``gpu_spec`` column is empty can run on any model.
-    """
+    """Return a bitmask (J,) of the ``models`` that each pod accepts: all, if its ``gpu_spec`` is empty."""
     specs = trace.text("gpu_spec", optional=True)
-    named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
-    bit_of = {model: 1 << index for index, model in enumerate(models)}
-    by_casefold = {model.casefold(): model for model in models}
-    for name in sorted(set[str]().union(*named) - set(models)):
-        rows = np.array([name in names for names in named])[specs.codes]
-        if model := by_casefold.get(name.casefold()):
-            bit_of[name] = bit_of[model]
-            trace.warn(f"gpu_spec {name!r} is read as the hosts' model {model!r}.", rows)
-        else:  # a subset of the hosts may lack a model
-            bit_of[name] = 0
-            trace.warn(f"gpu_spec {name!r} matches no host's model.{did_you_mean(name, models)}", rows)
-    bits = [sum({bit_of[name] for name in names or models}) for names in named]
+    named = [{name.strip().casefold() for name in spec.split("|")} - {""} for spec in specs.categories]
+    bits = [
+        sum(1 << index for index, model in enumerate(models) if not names or model.casefold() in names)
+        for names in named
+    ]
+    rule = f"must name a model of environment.dynamics.options.hosts ({', '.join(models)})"
+    trace.refuse(np.array(bits)[specs.codes] == 0, "gpu_spec", rule, models)
     return np.array(bits)[specs.codes]
 
 

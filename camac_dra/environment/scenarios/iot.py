@@ -421,8 +421,8 @@ def read_links(path: str) -> np.ndarray:
     ratio = trace.numbers("pdr")
     trace.refuse(~np.isin(channel, CHANNELS), "channel", "must be from 11 to 26")
     trace.refuse((ratio < 0.0) | (ratio > 1.0), "pdr", "must be from 0 to 1")
-    source = trace.text("src")
-    target = trace.text("dst")
+    source = trace.identifiers("src")
+    target = trace.identifiers("dst")
     links, link = np.unique(
         source.codes.astype(np.int64) * len(target.categories) + target.codes, return_inverse=True
     )

@@ -135,12 +135,7 @@ class AgentColumns:
         return units or sum(has_topic(name, "held") for name in names) > len(names) / 2
 
     def _relation_score(self, column: Column) -> float:
-        """Return a bonus or penalty for a candidate agent column, based on how it relates to other columns.
-
-        A column gets a bonus if it helps to tell apart rows that have the same timestamp. It gets a penalty
-        if it appears to hold counts, or descriptions such as the weather. The caller adds the result to the
-        column's `_agent_score`.
-        """
+        """Return what its relation to the key and to other columns adds to a column's `_agent_score`."""
         key = self.key or []
         number = column.kind is Kind.NUMBER
         if column.distinct < 2:
@@ -161,10 +156,7 @@ class AgentColumns:
         return -_LABEL_PENALTY * self._is_label(column)
 
     def _is_label(self, column: Column) -> bool:
-        """Return whether a column describes rows rather than naming agents.
-
-        Examples are the weather, a size class and a job's list of nodes.
-        """
+        """Return whether a column describes rows rather than naming agents."""
         if (
             column.kind is Kind.NAME
             and self.sample.has_durations
@@ -255,10 +247,7 @@ def _agent_score(column: Column) -> float:
 
 
 def _heading_score(column: Column) -> float:
-    """Score how strongly a column's heading suggests that the column names the agents.
-
-    Headings such as "team" or "store" score highest, followed by places and then by products.
-    """
+    """Score how strongly a column's heading suggests that the column names the agents."""
     name = column.name
     agents = names_agents(column)
     score = (
@@ -333,10 +322,7 @@ def _same_grouping(one: Column, other: Column) -> bool:
 
 
 def _best(scores: Mapping[Column, float]) -> tuple[Column | None, Column | None]:
-    """Return the column with the highest positive score, and a runner-up. Either may be None.
-
-    The runner-up must score nearly as well as the best column, and must group the rows differently.
-    """
+    """Return the column with the highest positive score, and a runner-up. Either may be None."""
     ranked = sorted((one for one in scores if scores[one] > 0), key=lambda one: (-scores[one], one.name))
     if not ranked:
         return None, None

@@ -186,11 +186,7 @@ class Amounts:
         self._confirmed |= {*columns}
 
     def _compare_headings(self) -> None:
-        """Adjust each column's rank according to the headings of the other columns.
-
-        For example, a "sales" column is ranked as money if another column counts the items sold. A "total"
-        column is ranked as a capacity if another column counts free or occupied units.
-        """
+        """Adjust each column's rank according to the headings of the other columns."""
         likely = self._at_least(LIKELY)
         pieces = any(one.has_topic("pieces") for one in likely)
         limited = self._with_rank(SPARE) or any(
@@ -229,11 +225,7 @@ class Amounts:
                 self.ranks[column] = Rank(LIKELY, "a limit, or part of another column")
 
     def _compare_factors(self) -> None:
-        """Adjust the ranks of columns that are related by a product or a ratio.
-
-        If column A times column B equals column C, they are treated as a quantity, its unit price and the
-        amount paid. If A divided by B equals C, then A is treated as demand and B as capacity.
-        """
+        """Adjust the ranks of columns that are related by a product or a ratio."""
         candidates = [one for one in self._at_least(CONTEXT.points) if self.ranks[one].why != DURATION.why][
             :MAX_COMPARED
         ]
@@ -253,11 +245,7 @@ class Amounts:
                     self.ranks[candidates[whole]] = CAPACITY
 
     def _compare_sums(self) -> None:
-        """Adjust the ranks if one column is the sum of other columns, so that no demand is counted twice.
-
-        If the table may have one column per agent, the individual columns are preferred to their sum. In
-        other tables, the sum column is preferred.
-        """
+        """Adjust the ranks if one column is the sum of other columns, so that no demand is counted twice."""
         candidates = [
             one for one, rank in self.ranks.items() if one.distinct > 1 and (rank.points or rank == NEGATIVE)
         ]
@@ -354,11 +342,7 @@ class Amounts:
         return [one for one, rank in self.ranks.items() if one in known or fits(one, rank)]
 
     def _without_repeats(self, chosen: Sequence[Column]) -> list[Column]:
-        """Return the ``chosen`` columns, except those that would count the same demand twice.
-
-        A column is dropped if it duplicates another, possibly in a different unit. A column of granted
-        amounts, such as AllocCPUS, is dropped if the requested amounts (ReqCPUS) are also in ``chosen``.
-        """
+        """Return the ``chosen`` columns, except those that would count the same demand twice."""
         if len(chosen) > MAX_COMPARED:
             return list(chosen)
         names = [one.name for one in chosen]
@@ -389,10 +373,7 @@ def _names_gpus(column: Column) -> bool:
 
 
 def _words_outside_topic(column: Column, topic: str) -> tuple[str, ...]:
-    """Return the words of a column's heading, except those listed in ``vocabulary.WORDS[topic]``.
-
-    For example, the topic "taken" lists "used", so the heading "beds used" gives ("beds",).
-    """
+    """Return the words of a column's heading, except those listed in ``vocabulary.WORDS[topic]``."""
     return tuple(word for word in words(column.name) if not has_topic(word, topic))
 
 

@@ -16,6 +16,7 @@ from camac_dra.tables.inference.evidence import combined, gaps_within
 from camac_dra.tables.inference.ranks import DURATION
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.table import Table
+from camac_dra.utils import shell
 
 _FEW_SIZES = 20  # held resources come in few distinct sizes, such as 8 GPUs
 _FEW_SIZES_SHARE = 0.1  # the same bound, as a share of the rows
@@ -23,6 +24,7 @@ _MIN_FILLED = 0.8  # share of the rows that must have a duration
 _MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
 _ONE_GAP = 0.1  # relative tolerance for a duration that equals the gap between rows
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
+_MAX_MINUTES = 14 * 24 * 60  # two weeks; plain durations beyond it are seconds
 _SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
@@ -66,8 +68,25 @@ def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequ
     if lengths:
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
-        return in_seconds(column, DAY if in_days else when.unit) / when.unit, [column.name]
+        if not (in_days or roles.unit) and _may_be_minutes(column, table.column(when.names[0])):
+            table.doubt(unit_doubt(column.name, when.names))
+        return in_seconds(column, roles.unit or (DAY if in_days else when.unit)) / when.unit, [column.name]
     return when.durations, when.end
+
+
+def unit_doubt(name: str, time_columns: Sequence[str]) -> str:
+    """Return the doubt about a column of times or durations without a unit."""
+    option = shell.quote(f"seconds:{','.join(time_columns)}")
+    return f"{name!r} has no time unit. Pass --time {option}, or the same with minutes, hours or days"
+
+
+def _may_be_minutes(durations: Column, times: Column) -> bool:
+    """Return whether durations beside written dates have no unit, and are too small to rule out minutes."""
+    plain = durations.kind is Kind.NUMBER and not unit_of_time(durations.name, 0.0)
+    small = (
+        plain and np.nanmedian(durations.rows()) <= DAY / 60.0 and np.nanmax(durations.values) <= _MAX_MINUTES
+    )
+    return bool(small and times.kind is Kind.TIME)
 
 
 def time_limit(
@@ -91,7 +110,7 @@ def time_limit(
 
 def limits_in(column: Column, roles: Roles) -> np.ndarray:
     """Return the time limits (J,) in the same unit as the rows' times. Cells such as UNLIMITED give NaN."""
-    return in_seconds(column, roles.when.unit) / roles.when.unit
+    return in_seconds(column, roles.unit or roles.when.unit) / roles.when.unit
 
 
 def are_held(roles: Roles) -> bool:
@@ -101,7 +120,9 @@ def are_held(roles: Roles) -> bool:
 
 def names_held_units(roles: Roles) -> bool:
     """Return whether an amount's heading names units that jobs hold, such as GPUs but not GPU-hours."""
-    return any(one.has_topic("held") and unit_time(one.name) is None for one in roles.amounts)
+    return any(
+        one.has_topic("held") and unit_time(one.name) is None and _is_held(one) for one in roles.amounts
+    )
 
 
 def are_jobs(roles: Roles, durations: np.ndarray | None, end: Sequence[str]) -> bool:

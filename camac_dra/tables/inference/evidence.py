@@ -248,10 +248,7 @@ class Sample:
         return self.is_daily(column) or any(is_determined_by(column.codes, part) for part in parts)
 
     def is_part_of_date(self, column: Column) -> bool:
-        """Return whether a column repeats the year, month, day or hour of each row's timestamp.
-
-        Only the column's values are examined, not its heading.
-        """
+        """Return whether a column repeats the year, month, day or hour of each row's timestamp."""
         if not (
             self.dates and column.whole and column.distinct <= min(_MAX_DATE_PART_VALUES, len(self.times) / 2)
         ):
@@ -261,10 +258,7 @@ class Sample:
         return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
-        """Return whether a column stays constant within each day.
-
-        The result is false if the timestamps have no time of day.
-        """
+        """Return whether a column stays constant within each day."""
         return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property

@@ -82,10 +82,7 @@ def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: b
 
 
 def by_heading(column: Column) -> Rank:
-    """Return the rank that a column's heading suggests.
-
-    The heading is matched against keyword groups, such as money or duration. The first match sets the rank.
-    """
+    """Return the rank that a column's heading suggests."""
     has_topic = column.has_topic
     own = {*words(column.name)}
     quantity = has_topic("quantity") or is_count(column.name)

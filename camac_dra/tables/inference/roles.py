@@ -74,6 +74,7 @@ class Roles:
     amounts: list[Column] = field(default_factory=list)
     readings: bool = False  # whether rows are readings rather than events
     how: str = ""  # the aggregation that the user requested: sum, mean, increase or held
+    unit: float = 0.0  # seconds of the unit that the user named for durations beside dates, if any
     ends: bool = False  # whether the user named the column in which rows end
     counts_rows: bool = False  # whether each row counts as 1, since no column has amounts
     sessions: bool = False  # whether rows use up energy from their start to their end
@@ -87,8 +88,14 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     Raises:
         TraceError: no column has usable times, or the apparent amount column is often negative.
     """
-    when = _apply_time_unit(_choose_time(table, overrides), overrides.unit, table)
+    when = _choose_time(table, overrides)
     roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
+    if overrides.unit and (when.dates or when.note or len(when.names) > 1):
+        roles.unit = UNITS[overrides.unit]
+    elif overrides.unit:
+        roles.when = replace(
+            when, unit=UNITS[overrides.unit], note=f"in {overrides.unit}", unit_is_named=True
+        )
     roles.how = "" if overrides.how == FREE else overrides.how
     roles.ends = any(name in overrides.time and name not in when.names for name in when.end)
     taken = {*when.names, *when.end, *overrides.others}
@@ -136,10 +143,7 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
 def _apply_to_table(
     roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts
 ) -> Roles:
-    """Extend the column choices in ``roles``, which were made on a sample of rows, to the whole table.
-
-    Also record the reason why each remaining column is not used.
-    """
+    """Extend the column choices in ``roles``, which were made on a sample of rows, to the whole table."""
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.agent = roles.agent and table.column(roles.agent.name)
     roles.resource = roles.resource and table.column(roles.resource.name)
@@ -209,19 +213,6 @@ def _choose_time(table: Table, overrides: RoleOverrides) -> TimeCandidate:
     raise TraceError(f"{table.name}: no time column was found among {kinds}. Select one with --time COLUMN")
 
 
-def _apply_time_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
-    """Apply the time unit that the user named, if any, to numeric times."""
-    if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
-        return when
-    if unit and (when.dates or when.note or len(when.names) > 1):
-        columns = ",".join(when.names)
-        raise TraceError(
-            f"{table.name}: --time: the prefix '{unit}:' applies only to plain numbers, but {columns!r} "
-            "contains dates or times of day. Remove the prefix"
-        )
-    return replace(when, unit=UNITS[unit], note=f"in {unit}", unit_is_named=True) if unit else when
-
-
 def _has_unparsed_times(column: Column) -> bool:
     """Return whether a column has a heading that suggests times, and unparsed cells with digits."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
@@ -256,15 +247,7 @@ def _drop_resource(roles: Roles) -> None:
 
 
 def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
-    """Return the confidence, from 0 to 1, that the rows are periodic measurements rather than events.
-
-    The rows are grouped into series, one for each combination of agent and resource. Each of these signs
-    suggests periodic measurements ("readings"):
-
-    - Each series has one row per timestamp. The caller checks this and passes the result as ``keyed``.
-    - The rows of a series come at nearly even intervals.
-    - The values look like a level that persists over time, such as the number of GPUs in use.
-    """
+    """Return the confidence, from 0 to 1, that the rows are periodic measurements rather than events."""
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
     )
@@ -409,11 +392,7 @@ def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
 
 
 def _find_capacity(roles: Roles, table: Table) -> Column | None:
-    """Return the capacity column, or None if there is none.
-
-    A capacity column has a heading such as "limit" or "total", and its values are rarely below the amounts.
-    Only a table with exactly one amount column can have a capacity column.
-    """
+    """Return the capacity column, or None if there is none."""
     free = roles.amounts[0]
     limits = [
         one
@@ -444,9 +423,9 @@ def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> No
             f"{table.name}: --amount {FREE}: no capacity column was found for {free.name!r}. {rule}"
         )
     else:
-        table.notes.append(
-            f"{free.name!r} seems to count free units rather than units in use. Check that this column "
-            "really holds the demand."
+        table.doubt(
+            f"{free.name!r} seems to count free units, and no column has the capacity. Add one, or pass "
+            f"--amount {shell.quote(free.name)} if it is the demand"
         )
 
 

@@ -252,11 +252,7 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
-    """Return a column's values as numbers (J,) if it holds one field of a date, or None if it does not.
-
-    ``part`` names the field to look for: "year", "quarter", "month", "week" or "day". The column is
-    recognised by its heading, or by the range of its values, such as 1 to 12 for months.
-    """
+    """Return a column's values as numbers (J,) if it holds one field of a date, or None if it does not."""
     first, last = _PARTS[part]
     named = column.has_topic(part)
     if column.kind is Kind.NAME and part == "month" and column.distinct <= 2 * last:
@@ -339,11 +335,7 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
 
 
 def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
-    """Convert a column of integers that denote times of day to seconds since midnight (J,).
-
-    The integers may be hours, numbered periods of the day (such as half hours 1 to 48), or clock times
-    without a colon (1530 for 15:30). Return None if they do not appear to be times of day.
-    """
+    """Convert hours, periods (1 to 48) or times such as 1530 to seconds since midnight (J,), or None."""
     values = column.rows()
     named = selected or column.has_topic("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
@@ -361,11 +353,7 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
 
 
 def _forms_even_grid(days: np.ndarray, clock: np.ndarray) -> bool:
-    """Return whether adding the times of day ``clock`` (J,) to the dates ``days`` gives a regular time grid.
-
-    The resulting timestamps must be evenly spaced. Most of them must also occur equally often, as they do in
-    a table with one row per agent and hour.
-    """
+    """Return whether ``days + clock`` (J,) are evenly spaced times that mostly occur equally often."""
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
     finer = len(rows) > 1.5 * pairs(pd.factorize(days)[0])

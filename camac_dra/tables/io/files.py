@@ -40,6 +40,7 @@ class Cells:
             role. It is empty unless the file format prescribes the roles.
         place_of: a function that turns a zero-based row index into a location to show the user, such as
             "row 5".
+        losses: as in `Table`.
     """
 
     names: list[str]
@@ -48,6 +49,7 @@ class Cells:
     notes: list[str] = field(default_factory=list)
     roles: dict[str, str] = field(default_factory=dict)
     place_of: Callable[[int], str] = lambda row: f"row {row + 1}"
+    losses: dict[str, float] = field(default_factory=dict)
 
 
 def read_cells(path: Path, sheet: str | None = None, *, choice: SeriesChoice | None = None) -> Cells:
@@ -120,14 +122,17 @@ def _parse_delimited(name: str, text: bytes, layout: TextLayout, notes: list[str
     columns, lines, ragged = _parse_rows(name, text, layout, pad=False)
     if len(ragged) > _MAX_STRAY_LINES:
         columns, lines, ragged = _parse_rows(name, text, layout, pad=True)
+    losses = dict[str, float]()
     if ragged:
         problem = f"{len(ragged):,} {'line does' if len(ragged) == 1 else 'lines do'} not have {width} cells"
         problem += f", such as line {ragged[0]}"
         if len(ragged) > _MAX_RAGGED_SHARE * (len(lines) + len(ragged)):
             raise TraceError(f"{name}: {problem}. Each line must have one cell per heading")
         notes.append(f"{problem}: left out.")
+        if (inner := np.count_nonzero(ragged < lines[-1])) > _MAX_STRAY_LINES:  # the others are footnotes
+            losses[problem] = inner / (len(lines) + inner)
     notes += layout.notes
-    return Cells(layout.names, columns, layout.separator, notes, place_of=lambda row: f"line {lines[row]}")
+    return Cells(layout.names, columns, layout.separator, notes, {}, lambda row: f"line {lines[row]}", losses)
 
 
 def _parse_rows(

@@ -15,7 +15,7 @@ from camac_dra.tables.prices.columns import label_columns
 from camac_dra.tables.prices.series import PriceSeries
 from camac_dra.tables.prices.stamps import Stamps
 from camac_dra.tables.prices.tariffs import WEEK
-from camac_dra.tables.prices.time_zones import unix_times
+from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.tables.table import Table
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
@@ -23,7 +23,8 @@ from camac_dra.utils.errors import TraceError
 _REGULAR = 0.6  # a table is regular if this share of its rows is one step apart
 _MIN_ROWS = 8  # rows needed to detect a step
 _GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
-_MAX_REPEATED_SHARE = 0.02  # largest share of dated rows that share their time with another price
+_MIN_NODE_SHARE = 0.02  # of the rows that a column must tell apart to identify nodes
+_AUTUMN = (4, 10, 11)  # months in which clocks go back, early on a Sunday
 
 
 def build_series(
@@ -107,21 +108,20 @@ def _check_repeats(
 ) -> None:
     """Raise `TraceError` if the rows (P,), sorted by time, have different prices for the same time.
 
-    A dated table may have a few such conflicts, since an hour repeats in autumn and its zone may be unknown.
+    The hour that repeats in autumn is exempt, since the zone of local times may be unknown.
     """
     conflicts = np.flatnonzero((np.diff(times) == 0.0) & (np.diff(values) != 0.0))
+    if len(conflicts) and stamps.dated and not stamps.unix:
+        dates = dates_of(wall_clock(times[conflicts], stamps.zone))
+        if (dates.month.isin(_AUTUMN) & (dates.day_of_week == 6) & (dates.hour < 4)).all():
+            table.notes.append("The two prices of the hour that repeats in autumn are averaged.")
+            return
     if not len(conflicts):
         return
     pair = (conflicts[0], conflicts[0] + 1)
     example = " and ".join(
         f"{values[one]:g} in {table.place_of(int(table.lines[rows[one]]))}" for one in pair
     )
-    within_an_hour = np.ptp(times[conflicts]) < HOUR <= np.ptp(times)
-    if stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values)):
-        table.notes.append(
-            f"Different prices for the same time are averaged ({len(conflicts):,} found, such as {example})."
-        )
-        return
     raise TraceError(
         f"{table.name}: has conflicting prices for the same timestamp, for example {example} (time "
         f"columns: {abridge(map(repr, stamps.names), ' and ')}). {_suggest_node(table, rows, times)}"
@@ -135,11 +135,11 @@ def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:
     for column in sorted(label_columns(table), key=lambda one: -one.distinct):
         finer = [*keys, column.codes[rows]]
         separated = pd.MultiIndex.from_arrays(finer).nunique() - pd.MultiIndex.from_arrays(keys).nunique()
-        if column.distinct < len(rows) and separated > _MAX_REPEATED_SHARE * len(rows):
+        if column.distinct < len(rows) and separated > _MIN_NODE_SHARE * len(rows):
             keys = finer
             telling.append(column)
     if not telling:
-        return "Keep only the rows of one region, season or product"
+        return "Keep one row for each time: those of one region, season, product or revision"
     columns = " and ".join(f"{one.name!r} ({abridge(one.names(), most=12)})" for one in telling)
     example = ",".join(one.names()[0] for one in telling)
     return f"The rows differ in {columns}. Choose one, as in --price_node {shell.quote(example)}"

@@ -31,7 +31,7 @@ from camac_dra.tables.prices.options import PriceOptions, is_url
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.stamps import find_stamps
 from camac_dra.tables.prices.tariffs import with_weekdays_in_rows
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import Table, refuse_doubts
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
 
@@ -64,6 +64,17 @@ def read_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | 
 
 def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: tzinfo | None) -> PriceTable:
     table = _long_table(cells, options)
+    try:
+        prices = _prices_in(table, options, resources, zone)
+    except TraceError as error:
+        table.doubts.append(str(error))
+    refuse_doubts([doubt.replace("--time ", "--price_time ") for doubt in table.doubts])
+    return prices
+
+
+def _prices_in(
+    table: Table, options: PriceOptions, resources: Sequence[str], zone: tzinfo | None
+) -> PriceTable:
     if options.node is not None:
         table = select_node(table, options.node)
     chosen = selected_column(table, options.column, "--price_column")
@@ -77,10 +88,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
     ]
     numbers = [one for one in numbers if one not in extras]
     prices = [chosen, forecast, *extras, *filter(price_rank, numbers)]
-    try:
-        stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
-    except TraceError as error:  # the shared layers name the option of the demand
-        raise TraceError(str(error).replace("--time ", "--price_time ")) from None
+    stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
 
     numbers = [one for one in numbers if one.name not in stamps.names and not is_share(one)]
     if forecast is not None and (chosen is forecast or not (chosen or numbers)):
@@ -97,10 +105,9 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
         )
     series = [build_series(table, stamps, column, owners, own) for column, owners, own in assigned]
     forecasts = []
-    with reading_forecast:
-        forecasts = [
-            build_series(table, stamps, forecast, owners, own) for _, owners, own in assigned if forecast
-        ]
+    if forecast is not None and not (options.forecast_optional and forecast.unclear):
+        with reading_forecast:
+            forecasts = [build_series(table, stamps, forecast, owners, own) for _, owners, own in assigned]
     units = {find_unit(table, column.name) for column in used}
     return PriceTable(
         name=table.name,

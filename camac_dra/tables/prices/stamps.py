@@ -22,6 +22,7 @@ from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.tariffs import find_cycle, hour_ranges
 from camac_dra.tables.prices.time_zones import price_zone, unix_times, wall_clock
 from camac_dra.tables.table import Table
+from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
 
 _ENDING = re.compile(r"\w*ending|ends?|ended|ende|he|fin|until|bis|to")
@@ -29,6 +30,7 @@ _STARTING = re.compile(r"start\w*|begin\w*|from|von|debut")
 _BOOKKEEPING = re.compile(r"publi|updat|creat|issue|modif|chang")  # times of the record, not of the price
 _ZONE_HEADING = re.compile(r"time ?zone|\btz\b|zeitzone|fuseau|(utc|gmt) offset")
 _ZONE_CELL = re.compile(r"(UTC|GMT).*|\w+/.+|[A-Z]{2,3}T")  # not market areas such as PT or Central
+_NAME_ZONE = "does not name one known zone. Name it with --price_timezone ZONE, such as Asia/Kolkata"
 _AEMO_ZONE = offset_zone(10 * HOUR)
 _MAX_OFFSET = 14 * HOUR
 _PERIODS_PER_HOUR = (1, 2, 4, 12)
@@ -131,7 +133,8 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
     for name in when.names:
         table.check_unambiguous(table.column(name), when.names)
     if when.rival:
-        table.notes.append(f"The time column could also be {when.rival!r}. Select one with --price_time.")
+        names = (shell.quote(name) for name in (",".join(when.names), when.rival))
+        table.doubt(f"the time is ambiguous. Pass --price_time {' or --price_time '.join(names)}")
 
     rows = np.flatnonzero(np.isfinite(when.times))
     durations = None if when.durations is None else when.durations[rows]
@@ -178,17 +181,11 @@ def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: P
         if shared := _shared_zones(column):
             zone = min(shared, key=lambda one: _count_misfits(stamps, one))
             return replace(stamps, zone=zone, zone_source=f"the column {column.name!r}")
-        table.notes.append(
-            f"The column {column.name!r} ({abridge(column.names())}) does not name one known zone, and is "
-            "ignored. Name the zone with --price_timezone ZONE, such as Europe/London."
-        )
+        table.doubt(f"the column {column.name!r} ({abridge(column.names())}) {_NAME_ZONE}")
     if _is_aemo(table, stamps) and not stamps.unix:
         return replace(stamps, zone=_AEMO_ZONE, zone_source="AEMO's file format")
     if not stamps.unix and (unknown := next(filter(mentions_zone, headings), None)):
-        table.notes.append(
-            f"The zone in the heading {unknown!r} is unknown or ambiguous, and is ignored. Name it with "
-            "--price_timezone ZONE, such as Asia/Kolkata."
-        )
+        table.doubt(f"the heading {unknown!r} {_NAME_ZONE}")
     return stamps
 
 

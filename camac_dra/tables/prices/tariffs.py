@@ -60,10 +60,7 @@ def weekdays_of(text: str) -> list[int]:
 
 
 def with_weekdays_in_rows(table: Table) -> Table:
-    """Unpivot a table that has one price column per weekday, so that each weekday gets its own rows.
-
-    Other tables are returned unchanged.
-    """
+    """Unpivot a table that has one price column per weekday, so that each weekday gets its own rows."""
     daily = [one for one in table.columns if one.kind is Kind.NUMBER and weekdays_of(one.name)]
     if len(daily) < 2 or sorted(day for one in daily for day in weekdays_of(one.name)) != list(range(7)):
         return table

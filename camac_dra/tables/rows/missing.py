@@ -51,12 +51,7 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
 
 
 def _active_steps(known: np.ndarray) -> np.ndarray:
-    """Return a mask (T,) of the steps during which a data source, such as a pod or a meter, was in service.
-
-    ``known`` (T,) marks the steps in which the source has a reading. If three or more steps precede its first
-    reading, the source is assumed to have been out of service during those steps. The same applies to the
-    steps after its last reading.
-    """
+    """Return a mask (T,) of the steps in which a source was in service, given those with a reading."""
     before = ~np.logical_or.accumulate(known)
     after = ~np.logical_or.accumulate(known[::-1])[::-1]
     return ~(before & (before.sum() > _MAX_MISSING_AT_EDGE) | after & (after.sum() > _MAX_MISSING_AT_EDGE))

@@ -20,7 +20,7 @@ from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import TimeCandidate
 from camac_dra.tables.rows.counters import increases, is_counter
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import MAX_STRAYS, Table
 from camac_dra.utils.errors import TraceError
 
 _FEW_SIZES = 20  # up to this many distinct amounts, or columns, count as few
@@ -92,14 +92,15 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     durations, end = infer_durations(roles, table)
     jobs = are_jobs(roles, durations, end)
     runtimes = durations if jobs and are_held(roles) and not roles.sessions else None
-    work = {} if runtimes is None else {one.name: _work(one, runtimes) for one in roles.amounts}
-    leave_out = partial(table.leave_out, work=work)
-    leave_out(~usable, "no time in", times, option="--time COLUMN")
+    amounts = _read_amounts(roles, table)
+    stakes = np.nansum(amounts, axis=1) if runtimes is None else _work(roles, amounts, runtimes)
+    leave_out = partial(table.leave_out, is_work=runtimes is not None)
+    leave_out(~usable, "no time in", times, option="--time COLUMN", stakes=stakes)
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
-            leave_out((column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none")
+            option = f"--{role} COLUMN or --{role} none"
+            leave_out((column.codes < 0) & usable, "no", column, option=option, stakes=stakes)
             usable &= column.codes >= 0
-    amounts = _read_amounts(roles, table)
     agent, resource = (
         one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource)
     )
@@ -107,6 +108,9 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
     leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
     usable &= np.isfinite(amounts).any(axis=1)
+    if runtimes is not None and (unknown := usable & np.isnan(runtimes)).sum() > MAX_STRAYS:
+        problem = f"{unknown.sum():,} of {len(unknown):,} rows have no usable duration in {abridge(end)}"
+        table.losses[problem] = float(unknown.mean())
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
     if runtimes is not None and far.any():
@@ -115,7 +119,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
         lead = when.times.clip(others.min(), others.max()) - when.times
         genuine = (table.runtime is not None) | ((lead > 0.0) & (lead < runtimes))
         far &= ~(genuine & (np.abs(lead) * when.unit < _LONGEST_STAY))
-    leave_out(far, "a time far from all others in", times)
+    leave_out(far, "a time far from all others in", times, stakes=stakes)
     usable &= ~far
     # Each request for units counts: a long job is no summary, and the jobs of an array are no duplicates.
     requests = table.runtime is not None or (
@@ -143,26 +147,27 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
-def _work(sizes: Column, durations: np.ndarray) -> np.ndarray:
-    """Return each job's size times its runtime (J,), or NaN if either is unknown."""
-    work = sizes.rows()
-    if unit_time(sizes.name) is None:  # GPU-hours are work already
-        work *= np.where(np.isfinite(durations), durations, np.nan)
-    return np.where(work >= 0.0, work, np.nan)
+def _work(roles: Roles, sizes: np.ndarray, durations: np.ndarray) -> np.ndarray:
+    """Return each job's share (J,) of the known work, summed over the resources of its ``sizes`` (J, A)."""
+    is_work = [unit_time(one.name) is not None for one in roles.amounts]  # as GPU-hours are
+    work = np.nan_to_num(sizes) * np.where(is_work, 1.0, np.nan_to_num(durations, posinf=0.0)[:, None])
+    return np.asarray(work @ (1.0 / np.where(work.any(axis=0), work.sum(axis=0), np.inf)))
 
 
 def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
     of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
+    cells, weight = np.ones(len(amounts), bool), 1.0 / len(roles.amounts)
     for place, column in enumerate(roles.amounts):
         table.check_unambiguous(column)
         values = column.rows()
-        table.leave_out(
-            np.isnan(values) & (column.codes >= 0), "no number in", column, option="--amount COLUMN"
-        )
-        table.leave_out(values < 0, "a negative", column, option="--amount COLUMN")
-        table.leave_out(values > MAX_AMOUNT, f"more than {MAX_AMOUNT:g} in", column, option="--amount COLUMN")
+        for wrong, what in (
+            (np.isnan(values) & (column.codes >= 0), "no number in"),
+            (values < 0, "a negative"),
+            (values > MAX_AMOUNT, f"more than {MAX_AMOUNT:g} in"),
+        ):
+            table.leave_out(wrong, what, column, option="--amount COLUMN", stakes=cells, weight=weight)
         amounts[:, place] = np.where((values >= 0) & (values <= MAX_AMOUNT), values, np.nan)
         if of_agents:  # in the unit of the first
             amounts[:, place] *= (column.unit or 1.0) / (roles.amounts[0].unit or 1.0)
@@ -170,11 +175,7 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
 
 
 def _difference_counters(roles: Roles, rows: Rows, notes: list[str]) -> None:
-    """Replace the readings of cumulative counters with the increase from each reading to the next.
-
-    If a counter is merely the running total of another amount column, it is dropped instead, because the
-    other column already holds the same increases.
-    """
+    """Replace the readings of cumulative counters with the increase from each reading to the next."""
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
     kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]
     for place, column in enumerate(roles.amounts):
@@ -260,11 +261,7 @@ def _time_outliers(times: np.ndarray) -> np.ndarray:
 
 
 def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
-    """Return a mask (J,) of the rows that summarize other rows, such as a yearly total among hourly rows.
-
-    A summary row is recognized by its duration, which covers more than half of the table's time range. Rows
-    are flagged only if nearly all other rows have one common, much shorter duration.
-    """
+    """Return a mask (J,) of the rows that summarize other rows, such as a yearly total among hourly rows."""
     if when.durations is None or not usable.any():
         return np.zeros(len(usable), bool)
     usual = np.median(np.nan_to_num(when.durations[usable], posinf=0.0))

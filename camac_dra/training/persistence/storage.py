@@ -3,7 +3,7 @@
 import hashlib
 import json
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager, nullcontext
+from contextlib import closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -67,6 +67,7 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
     if is_url(storage):
         check_no_credentials(storage, "--storage")
     config = _with_critic_of_earlier_release(config, storage, data)
+    config = _with_limits_of_earlier_release(config, storage, data)
     name = _run_name(config, data)
     url = None
     parent = Path(storage)
@@ -99,12 +100,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
         return config
     earlier = config.with_value("training.critic", "local")
     name = _run_name(earlier, data)
-    location = storage if is_url(storage) else str(Path(storage).absolute())
-    try:
-        with closing(Store(location)) as store:
-            sessions = parse_sessions(store.read(f"{name}/{PROVENANCE}") or b"")
-    except OSError, ValueError:  # reported when the run's folder is opened
-        return config
+    sessions = parse_sessions(_read_stored(storage, f"{name}/{PROVENANCE}"))
     if not sessions or "version" in sessions[0]:
         return config
     warn_once(
@@ -112,6 +108,33 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
         "centralised one, choose a new training.name"
     )
     return earlier
+
+
+def _with_limits_of_earlier_release(config: Config, storage: str, data: Mapping[str, str]) -> Config:
+    """Return the configuration with the synthetic problem's limits if ``storage`` holds its run with them.
+
+    They were the defaults of a replayed trace up to 0.5.0.
+    """
+    problem = config.environment
+    if problem.factory is not None or problem.dynamics.built_in_kind != "replay":
+        return config
+    limits = {"contention": 1.0, "backlog_limit": 8.0 if problem.patience is None else None}
+    if config.coordination.protocol == "none" or problem.action_type == "bids":
+        limits["max_multiple"] = 3.0
+    limits = {name: value for name, value in limits.items() if name not in problem.model_fields_set}
+    earlier = config.model_copy(update={"environment": problem.model_copy(update=limits)})
+    name = _run_name(earlier, data)
+    text = _read_stored(storage, f"{name}/{CONFIG}").decode()
+    saved = parse_saved_settings(text, name).get("environment", {}) if text else {}
+    return earlier if limits.items() <= saved.items() else config
+
+
+def _read_stored(storage: str, path: str) -> bytes:
+    """Return a file below ``storage``, or nothing. Failures are reported when the run's folder is opened."""
+    location = storage if is_url(storage) else str(Path(storage).absolute())
+    with suppress(OSError, ValueError), closing(Store(location)) as store:
+        return store.read(path) or b""
+    return b""
 
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:

@@ -27,15 +27,15 @@ class ScenarioSpec:
 
 
 _FULL_REQUESTS: dict[str, Any] = {"contention": 0.0, "max_multiple": None}
-_RECORDED = {**_FULL_REQUESTS, "backlog_limit": None, "holding_cost": 0.0}  # waiting is free
+_UNLIMITED = {**_FULL_REQUESTS, "backlog_limit": None}
+_RECORDED = {**_UNLIMITED, "holding_cost": 0.0}  # waiting is free
 _AUCTION = {"mechanism": "highest_bid", "contention": 0.0, "holding_cost": 0.0}
 
 # Built-in values of ``dynamics.kind``. Write a new scenario in environment/scenarios/ and list it here.
 # Contention is part of the models of edge and iot, whose requests and queues have their own limits.
-# A replayed trace only supplies the demand of the synthetic problem, whose other settings it keeps.
 KINDS = {
     "synthetic": ScenarioSpec("camac_dra.environment.dynamics.synthetic.SyntheticDynamics"),
-    "replay": ScenarioSpec("camac_dra.environment.dynamics.replay.ReplayDynamics"),
+    "replay": ScenarioSpec("camac_dra.environment.dynamics.replay.ReplayDynamics", _UNLIMITED),
     "sessions": ScenarioSpec(
         "camac_dra.environment.scenarios.smart_grid.sessions.SessionsDynamics", _RECORDED
     ),

@@ -22,11 +22,7 @@ class Header:
 
     @property
     def notes(self) -> list[str]:
-        """The messages to show the user about the position of the header.
-
-        If the header is on the first line, there are none. Otherwise, one message says that the lines above
-        the header are skipped.
-        """
+        """The messages to show the user about the position of the header."""
         return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
 

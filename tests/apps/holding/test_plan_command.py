@@ -168,7 +168,7 @@ def test_each_resource_has_its_own_price_or_none():
     [
         ("gpu_teams --price prices.csv", "needs a job log"),
         ("jobs.csv --price prices.csv", "needs --patience"),
-        ("undated.csv --price prices.csv --patience 2", "needs the date"),
+        ("undated.csv --time seconds:submit --price prices.csv --patience 2", "needs the date"),
         ("jobs.csv --price january.csv --patience 12h", "january.csv"),
         ("jobs.csv --price prices.csv --patience 12h --wait_cost nan", "--wait_cost"),
         ("jobs.csv --price prices.csv --patience 12h --timezone Berlin", "--timezone"),

@@ -1,13 +1,17 @@
 """If a column's role is ambiguous, the user is prompted or is shown the option that resolves it."""
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from camac_dra.apps.planning import make_plan
-from camac_dra.apps.planning.configuration import configuration, describe_ambiguities, read_interactively
+from camac_dra.apps.planning.cli.init import OPTIONS
+from camac_dra.apps.planning.cli.init_config import init
+from camac_dra.apps.planning.configuration import configuration
 from camac_dra.run import main
 from camac_dra.tables import Columns, read_demand
+from camac_dra.utils.errors import TraceError
 
 
 @pytest.fixture
@@ -23,9 +27,15 @@ def ambiguous_table(tmp_path: Path) -> Path:
     return tmp_path / "demand.csv"
 
 
-@pytest.mark.parametrize(("answer", "first"), [("2", 3.0), ("", 2.0)])
+def amount_line(table: Path, ask: Callable[[str], str]) -> str:
+    options = dict.fromkeys(name.removeprefix("--") for name in OPTIONS)
+    lines = init(options | {"file": str(table), "output": str(table.with_name("new.yaml"))}, ask)
+    return next(line for line in lines if line.startswith("how much"))
+
+
+@pytest.mark.parametrize(("answer", "column"), [("2", "pending"), ("", "running")])
 def test_user_is_prompted_to_choose_between_ambiguous_columns(
-    ambiguous_table: Path, answer: str, first: float
+    ambiguous_table: Path, answer: str, column: str
 ) -> None:
     asked = []
 
@@ -33,7 +43,7 @@ def test_user_is_prompted_to_choose_between_ambiguous_columns(
         asked.append(question)
         return answer
 
-    assert read_interactively(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == first
+    assert amount_line(ambiguous_table, ask).split()[2] == column
     assert asked == ["Which value is right for --amount? 1: 'running', 2: 'pending' [1] "]
 
 
@@ -41,30 +51,22 @@ def test_best_guess_column_is_used_if_the_prompt_gets_eof(ambiguous_table: Path)
     def ask(_: str) -> str:
         raise EOFError
 
-    assert read_interactively(ambiguous_table, Columns(), ask).amounts[0, 0, 0] == 2.0
+    assert amount_line(ambiguous_table, ask).split()[2] == "running"
 
 
-def test_non_interactive_init_prints_a_command_for_each_candidate_column(
+def test_without_a_terminal_a_close_call_is_refused(
     ambiguous_table: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(ambiguous_table.parent)
-    assert main(["init", "demand.csv", "--agent", "team"]) == 0
-    output = capsys.readouterr().out
-    assert "init demand.csv --agent team --output FILE.yaml --amount running" in output
-    assert "init demand.csv --agent team --output FILE.yaml --amount pending" in output
-    assert (
-        "The amount column could be 'running' or 'pending'. Choose one with --amount."
-        in make_plan("demand.csv").case.notes[-1]
-    )
-
-
-def test_suggested_command_does_not_repeat_an_option(ambiguous_table: Path) -> None:
-    demand = read_demand(ambiguous_table)
-    demand.close = {"amount": ("mean:running", "sum:running")}
-    _, *commands = describe_ambiguities(demand, ambiguous_table, Columns(amount="running"))
-    assert [command.count("--amount") for command in commands] == [1, 1]
+    assert main(["init", "demand.csv"]) == 2
+    assert "Pass --amount running or --amount pending" in capsys.readouterr().err
+    assert not Path("demand.yaml").exists()
+    with pytest.raises(TraceError, match="the amount is ambiguous"):
+        make_plan("demand.csv")
+    assert main(["init", "demand.csv", "--amount", "pending", "--max_dropped", "5"]) == 0
 
 
 def test_capacities_given_by_the_user_are_not_rounded(ambiguous_table: Path) -> None:
     known = {"resource_limits": {"memory": 16.0 * 2**30}}
-    assert "memory: 17179869184\n" in configuration(read_demand(ambiguous_table), "a.csv", "a.csv.gz", known)
+    demand = read_demand(ambiguous_table, Columns(amount="running"))
+    assert "memory: 17179869184\n" in configuration(demand, "a.csv", "a.csv.gz", known)

@@ -172,12 +172,6 @@ def test_equivalent_log_formats_give_the_same_runtime_and_size(tmp_path, columns
     assert plan_results(path)["enough"] == 16
 
 
-def test_job_log_with_no_end_time_or_duration_triggers_a_warning(tmp_path):
-    demand = read_demand(write(tmp_path, random_log().drop(columns="run_time")))
-    assert demand.jobs is None
-    assert any("No end or duration was found" in note for note in demand.notes)
-
-
 def test_short_phone_calls_that_never_overlap_need_only_one_unit_of_capacity(tmp_path):
     rng = np.random.default_rng(0)
     starts = START + pd.to_timedelta(900 * np.arange(500) + rng.integers(0, 500, 500), unit="s")

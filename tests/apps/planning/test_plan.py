@@ -148,12 +148,13 @@ def test_quota_column_is_not_mistaken_for_the_demand(tmp_path: Path, name: str) 
 
 def test_quota_is_counted_once_even_if_every_row_of_the_demand_table_repeats_it(tmp_path: Path) -> None:
     """Each request repeats its team's quota, and several requests arrive per hour."""
+    quota = "quota per hour"
     rng = np.random.default_rng(0)
     moments = pd.to_datetime(np.sort(rng.uniform(1.71e9, 1.71e9 + 14 * 86_400, 5000)), unit="s").floor("s")
-    table = pd.DataFrame({"time": moments, "team": rng.choice(["a", "b"], 5000), "tokens": 3, "has": 90})
-    table.loc[table["team"] == "b", "has"] = 70
+    table = pd.DataFrame({"time": moments, "team": rng.choice(["a", "b"], 5000), "tokens": 3, quota: 90})
+    table.loc[table["team"] == "b", quota] = 70
     table.to_csv(tmp_path / "demand.csv", index=False)
-    case = make_plan(str(tmp_path / "demand.csv"), quotas="has").case
+    case = make_plan(str(tmp_path / "demand.csv"), quotas=quota).case
     assert {name: work.quotas.tolist() for name, work in case.work.items()} == {"tokens": [90.0, 70.0]}
 
 

@@ -327,9 +327,11 @@ def test_daily_quotas_stay_daily_when_a_deadline_shortens_the_step(tmp_path):
         {"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "team": ["a", "b"] * 500, "tokens": 5}
     )
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "tokens": 48}), "quotas.csv")
+    with pytest.raises(TraceError, match=r"have no period.*'tokens per week'"):
+        make_plan(write(tmp_path, table), quotas=quotas, patience="4h")
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "tokens per day": 48}), "quotas.csv")
     plan = make_plan(write(tmp_path, table), quotas=quotas, patience="4h")
     assert (plan.case.step_seconds, plan.answers[0].today) == (3_600, pytest.approx(4.0))
-    assert "Quotas of tokens are assumed to be per day" in plan.text()
 
 
 def test_daily_rates_in_a_weekly_table_are_priced_per_day(tmp_path):

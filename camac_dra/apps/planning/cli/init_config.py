@@ -9,6 +9,7 @@ Axes: N agents, R resources with a price.
 import math
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -16,26 +17,18 @@ import numpy as np
 
 from camac_dra.apps.planning.cli.prices import (
     check_price_options,
-    price_arguments,
     publication_schedule,
     read_price_table,
     reading_options,
 )
-from camac_dra.apps.planning.configuration import (
-    CORRECTIONS,
-    Costs,
-    Derived,
-    NewFiles,
-    Schedule,
-    describe_ambiguities,
-    read_interactively,
-)
+from camac_dra.apps.planning.configuration import CORRECTIONS, Costs, Derived, NewFiles, Schedule
 from camac_dra.apps.planning.inputs import (
     EXAMPLE_ZONES,
     Source,
     WorkloadOptions,
     column_selection,
     deadlines_in_seconds,
+    describe_alternatives,
     environment_settings,
     parse_workload_options,
     resolve_example,
@@ -68,7 +61,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     Args:
         options: the command-line options, by name.
         ask: a function that asks the user which column to use when several columns could match, and returns
-            the answer. If None, the first candidate column is used.
+            the answer. If None, a choice that changes the demand is refused.
 
     Raises:
         TraceError: a table cannot be read, or the tables are inconsistent.
@@ -80,10 +73,8 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     check_price_options(options, source)
     new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)
-    if ask is None:
-        demand = read_demand(path, column_selection(source), deadlines=deadlines_in_seconds(source))
-    else:
-        demand = read_interactively(path, column_selection(source), ask, deadlines_in_seconds(source))
+    choose = ask and partial(_choose, ask)
+    demand = read_demand(path, column_selection(source), deadlines=deadlines_in_seconds(source), ask=choose)
     demand = restrict_to_quotas(demand, source)
     zone = options["timezone"]
     if zone is None and source is not requested:
@@ -101,10 +92,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     else:
         demand, derived = _add_prices(demand, source, known, options, zone)
     new_files.write(demand, path, settings, derived)
-    arguments = [*source.to_arguments(), *price_arguments(options)]
-    if options["timezone"] is not None:
-        arguments += ["--timezone", options["timezone"]]
-    lines = [*demand.notes, *describe_ambiguities(demand, path, source.columns, arguments), CORRECTIONS]
+    lines = [*demand.notes, *describe_alternatives(demand), CORRECTIONS]
     if "resource_limits" not in settings:
         lines.append(
             f"Capacities in {new_files.path} are guesses. Enter the real ones, then train and compare:"
@@ -124,6 +112,15 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         )
         lines.append(module_command("camac_dra.run", "deploy", "--checkpoint", "runs/NAME", "--learn"))
     return lines
+
+
+def _choose(ask: Callable[[str], str], role: str, best: str, other: str) -> str:
+    """Prompt for one of two values of an option. Any answer but "2" selects the first."""
+    try:
+        answer = ask(f"Which value is right for --{role}? 1: {best!r}, 2: {other!r} [1] ")
+    except EOFError:  # Ctrl-D
+        answer = ""
+    return other if answer.strip() == "2" else best
 
 
 def _derive(demand: Demand, source: Source, known: WorkloadOptions, zone: str | None) -> Derived:

@@ -17,7 +17,7 @@ from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
 from camac_dra.tables.prices.time_zones import check_zone, demand_zone, iana_name, price_zone
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 
 _READING = tuple(PriceTableConfig.model_fields)  # each has the option --price_NAME
@@ -94,6 +94,11 @@ def _default_zone(demand: Demand, table: PriceTable) -> str | None:
     own = demand_zone(demand, None)
     if table.zone_source is None or (own is not None and not isinstance(table.zone, ZoneInfo)):
         return iana_name(own)
+    if own is None and demand.jobs is not None and not isinstance(table.zone, ZoneInfo):
+        raise TraceError(
+            f"{table.name}: its times are in {table.zone}, but schedulers write local time. Name the zone of "
+            "the jobs, as in --timezone Europe/Berlin or --timezone UTC"
+        )
     if own is None:
         demand.notes.append(
             f"The times of the demand have no zone: {table.zone} is assumed, to match the prices. If that "

@@ -38,7 +38,7 @@ def zone_of_prices(config: SessionsConfig) -> tzinfo:
 def slot_prices(
     config: SessionsConfig, midnights: pd.DatetimeIndex, occupied: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return each slot's opening price and forecasts (D, T, 1 + F), and their leads (F,) in minutes.
+    """Return each slot's scaled opening price and forecasts (D, T, 1 + F), and their leads (F,) in minutes.
 
     Only the slots that are ``occupied`` (D, T) by a session need a price.
 
@@ -59,7 +59,17 @@ def slot_prices(
     ]
     for note in notes:
         warn_once(f"{config.price}: {_with_settings(note)}")
-    return np.stack(columns, axis=1).reshape(*occupied.shape, -1), np.array(leads, float)
+    scale = _per_kwh(table.unit or "") if config.price_scale is None else config.price_scale
+    return scale * np.stack(columns, axis=1).reshape(*occupied.shape, -1), np.array(leads, float)
+
+
+def _per_kwh(unit: str) -> float:
+    """Return the factor from a unit of money per energy to whole currency per kWh; 1 for other units."""
+    amount, _, energy = unit.partition("/")
+    if not amount or re.match(r"(?i)(k?g|t|lbs?)( ?co2|$)", amount):
+        return 1.0
+    cents = re.fullmatch(r"(?i)ct|cents?|[øö]re|pence|[pc¢]", amount)
+    return (0.01 if cents else 1.0) * {"kWh": 1.0, "MWh": 1e-3, "GWh": 1e-6}[energy]
 
 
 def warn_of_local_prices(config: SessionsConfig) -> None:

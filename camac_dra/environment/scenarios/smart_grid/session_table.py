@@ -124,7 +124,7 @@ def read_sessions(
     amounts = ["amount"] if len(capacities) == 1 else [f"amount_{name}" for name in capacities]
     trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts), ["estimated_departure"])
     rows = _read_stays(trace, config)
-    station = trace.text("station_id")
+    station = trace.identifiers("station_id")
     stations = stations or list(station.categories)
     _check_spelling(trace, station, stations)
     if not config.sessions.startswith(BUILTIN):  # the packaged site has idle stations, and others nearby

@@ -148,9 +148,7 @@ class SessionsDynamics(Queues):
         occupied = table.sum_by_slot(np.ones(len(table.agent)), self.episode_length) > 0.0  # (D, H)
         prices, leads = read_cached([config.price], slot_prices, config, table.midnights, occupied)
         # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
-        self._prices = config.price_base + config.price_scale * np.concatenate(
-            [prices, prices[:, -1:]], axis=1
-        )
+        self._prices = config.price_base + np.concatenate([prices, prices[:, -1:]], axis=1)
         self._weekend = table.midnights.day_of_week.to_numpy() >= 5  # (D,)
         self._kept = table.kept()  # (D,)
         self.slot_hours = config.slot_minutes / 60.0
@@ -168,7 +166,7 @@ class SessionsDynamics(Queues):
         if config.tariff:
             self._follow_clock_changes()
         if not config.sessions.startswith(BUILTIN):
-            self._warn_of_distortions(occupied)
+            self._check_distortions(occupied)
 
     def _follow_clock_changes(self) -> None:
         """Correct the prices of the days on which the time since midnight differs from the time of day."""
@@ -183,8 +181,8 @@ class SessionsDynamics(Queues):
             shift = np.rint(wall_clock(times, midnights.tz) - times - offsets[day]) / slot_seconds
             self._prices[day] += self.tariff(steps + shift.reshape(steps.shape)) - self.tariff(steps)
 
-    def _warn_of_distortions(self, occupied: np.ndarray) -> None:
-        """Warn of sessions that cannot be served in full, and of prices at which serving does not pay."""
+    def _check_distortions(self, occupied: np.ndarray) -> None:
+        """Warn of sessions that cannot be served in full, and refuse unscaled prices that are too high."""
         table = self.table
         for note in table.notes:
             warn_once(f"{self.settings.sessions}: {note}")
@@ -199,11 +197,14 @@ class SessionsDynamics(Queues):
         prices = (self._prices[:, :-1, 0] + self.tariff(np.arange(self.episode_length)))[occupied]
         value = self.problem.mean_weight * (1.0 + self.problem.loss_cost)
         if (share := np.mean(prices > value)) > _MAX_UNPROFITABLE_SHARE:
-            warn_once(
+            problem = (
                 f"{SECTION}.price_scale: {share:.0%} of the prices exceed {value:g}, the value of a served "
                 "unit, so the reward favours leaving cars uncharged. Set it to 0.001 for prices per MWh or "
                 "0.01 for cents, or raise environment.loss_cost"
             )
+            if self.settings.price_scale is None:
+                raise ConfigurationError(problem)
+            warn_once(problem)
 
     def cut_off_share(self, world: World) -> np.ndarray:
         """Return the share (B,) of each day's demand that falls after the end of its episode."""
@@ -370,7 +371,7 @@ class SessionsDynamics(Queues):
         begins, rate = np.array(rates, float).T
         # The previous day's last rate applies until the first listed hour.
         now = np.searchsorted(begins, steps * self.slot_hours % 24.0, side="right") - 1
-        return self.settings.price_scale * rate[now]
+        return rate[now] * (1.0 if self.settings.price_scale is None else self.settings.price_scale)
 
     def waiting(
         self, draw: SessionsDraw, stays: Sequence[float], worth: float

@@ -1,0 +1,170 @@
+"""A table with two readings is refused, with all its doubts at once and the options that settle them."""
+
+import re
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from camac_dra.run import main
+from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.reading import read_prices
+from camac_dra.utils.errors import TraceError
+
+START = pd.Timestamp("2025-03-03")
+
+
+@pytest.fixture(autouse=True)
+def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+
+
+def read(table: pd.DataFrame, **options: Any) -> Demand:
+    table.to_csv("t.csv", index=False)
+    return read_demand("t.csv", Columns(**options))
+
+
+def jobs(seed: int = 0, grain: str = "min") -> pd.DataFrame:
+    rng = np.random.default_rng(seed)
+    submitted = START + pd.to_timedelta(np.sort(rng.integers(0, 40 * 1440, 600)), unit="min")
+    return pd.DataFrame(
+        {
+            "job_id": range(7000, 7600),
+            "submit_time": submitted.floor(grain),
+            "team": rng.choice(["ads", "web", "ml"], 600),
+            "gpus": rng.choice([1, 2, 4, 8], 600),
+        }
+    )
+
+
+def daily(seed: int = 0) -> pd.DataFrame:
+    days = pd.date_range(START, periods=100).repeat(3).strftime("%Y-%m-%d")
+    hours = np.random.default_rng(seed).integers(50, 99, 300)
+    return pd.DataFrame({"date": days, "team": ["ads", "web", "ml"] * 100, "gpu_hours": hours}, dtype=object)
+
+
+@pytest.mark.parametrize("grain", ["min", "h", "D"])
+@pytest.mark.parametrize("time", ["submit_time", "start", "time"])
+@pytest.mark.parametrize("extra", [{}, {"runtime": None}, {"cpus": 16}], ids=str)
+def test_jobs_without_runtimes_are_refused(grain: str, time: str, extra: dict[str, Any]) -> None:
+    table = jobs(grain=grain).rename(columns={"submit_time": time}).assign(**extra)
+    with pytest.raises(TraceError, match=r"runtime or end.*--amount sum:gpus"):
+        read(table)
+    assert read(table, amount="sum:gpus").amounts.sum() == table["gpus"].sum()
+
+
+def test_readings_of_gpus_need_no_runtime() -> None:
+    table = daily().rename(columns={"date": "period_start", "gpu_hours": "gpus"})
+    assert read(table).amounts.sum() == table["gpus"].sum()
+
+
+@pytest.mark.parametrize(("unit", "seconds"), [("seconds", 1), ("minutes", 60), ("hours", 3600)])
+def test_small_runtimes_need_a_unit(unit: str, seconds: int) -> None:
+    table = jobs().assign(runtime=np.random.default_rng(1).integers(1, 90, 600))
+    with pytest.raises(TraceError, match=r"'runtime' has no time unit\. Pass --time seconds:submit_time"):
+        read(table)
+    for demand in (
+        read(table, time=f"{unit}:submit_time"),
+        read(table.rename(columns={"runtime": f"runtime_{unit}"})),
+    ):
+        assert demand.jobs is not None
+        np.testing.assert_allclose(demand.jobs.runtime, seconds * table["runtime"])
+
+
+def test_plain_times_are_seconds_only_if_no_other_unit_fits() -> None:
+    minutes = (jobs()["submit_time"] - START) // pd.Timedelta(minutes=1)
+    table = jobs().assign(submit_time=minutes, runtime_hours=2)
+    with pytest.raises(TraceError, match="'submit_time' has no time unit"):
+        read(table)
+    named = read(table, time="minutes:submit_time")
+    np.testing.assert_allclose(read(table.assign(submit_time=60 * minutes)).amounts, named.amounts)
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_unusable_rows_cost_little_or_are_refused_with_a_sufficient_limit(seed: int) -> None:
+    rng = np.random.default_rng(seed)
+    table = daily(seed)
+    faults = [("date", "soon"), ("team", ""), ("gpu_hours", "error"), ("gpu_hours", -5)]
+    rows = rng.choice(np.arange(9, 290), rng.choice([1, 2, 20, 40]), replace=False)
+    kept = table["gpu_hours"].drop(rows).sum()
+    for row in rows:
+        column, cell = faults[rng.integers(len(faults))]
+        table.loc[row, column] = cell
+    limit = None
+    if len(rows) > 2:
+        with pytest.raises(TraceError, match="such as line") as refusal:
+            read(table)
+        limit = float(re.findall(r"--max_dropped (\d+)", str(refusal.value))[0])
+    assert read(table, max_dropped=limit).amounts.sum() == kept
+
+
+def test_jobs_without_a_usable_runtime_count_as_unusable() -> None:
+    with pytest.raises(TraceError, match="60 of 600 rows have no usable duration in runtime_hours"):
+        read(jobs().assign(runtime_hours=[None, *range(1, 10)] * 60))
+
+
+def test_lines_with_too_many_cells_count_as_unusable() -> None:
+    lines = daily().to_csv(index=False).splitlines()
+    lines[5::10] = [line.replace(",", ",Sales, ", 1) for line in lines[5::10]]
+    Path("t.csv").write_text("\n".join(lines))
+    with pytest.raises(TraceError, match=r"30 lines do not have 3 cells.*--max_dropped 10"):
+        read_demand("t.csv")
+
+
+def test_subtotals_and_footnotes_are_no_loss() -> None:
+    table = daily()
+    weeks = [table[start : start + 21] for start in range(0, 300, 21)]
+    totals = [pd.DataFrame({"date": ["Week total"], "gpu_hours": week["gpu_hours"].sum()}) for week in weeks]
+    notes = pd.DataFrame({"date": [f"Note {letter}" for letter in "abcdefgh"]})
+    mixed = pd.concat([*(part for pair in zip(weeks, totals, strict=True) for part in pair), notes])
+    assert read(mixed).amounts.sum() == table["gpu_hours"].sum()
+
+
+def test_free_units_are_no_demand() -> None:
+    table = daily().rename(columns={"gpu_hours": "free_gpus"})
+    with pytest.raises(TraceError, match=r"'free_gpus' seems to count free units.*--amount free_gpus"):
+        read(table)
+    assert read(table, amount="free_gpus").amounts.sum() == table["free_gpus"].sum()
+
+
+def test_memory_per_node_needs_the_nodes_only_if_it_is_used() -> None:
+    table = jobs().rename(columns={"submit_time": "Submit", "gpus": "NCPUS"})
+    table = table.assign(Elapsed="02:00:00", ReqMem=["4Gn", "8Gn", "2Gn"] * 200)
+    with pytest.raises(TraceError, match=r"'ReqMem' is given per node.*NNodes"):
+        read(table)
+    assert read(table, amount="NCPUS").resources == ["NCPUS"]
+
+
+def test_one_refusal_lists_all_doubts_and_one_more_command_settles_them() -> None:
+    table = jobs()[:150].assign(runtime=3)
+    table["submit_time"] = (table["submit_time"] + pd.Timedelta(days=-2)).dt.strftime("%d/%m/%Y %H:%M")
+    table.loc[::10, "team"] = ""
+    with pytest.raises(TraceError, match=r"(?s)has no time unit.*no 'team'.*--max_dropped"):
+        read(table)
+    demand = read(table, time="dmy:hours:submit_time", max_dropped=15)
+    assert demand.jobs is not None
+    assert demand.jobs.runtime.tolist() == [3 * 3600.0] * 135
+
+
+@pytest.mark.parametrize(("time", "is_autumn"), [("2024-10-27 02:00", True), ("2024-10-23 14:00", False)])
+def test_only_the_hour_that_repeats_in_autumn_may_have_two_prices(time: str, is_autumn: bool) -> None:
+    times = pd.date_range("2024-10-20", periods=300, freq="h").append(pd.DatetimeIndex([time]))
+    pd.DataFrame({"time": times, "price": range(301)}).to_csv("p.csv", index=False)
+    if is_autumn:
+        assert read_prices(PriceOptions("p.csv"), ["gpus"]).series[0].values[170] == (170 + 300) / 2
+    else:
+        with pytest.raises(TraceError, match="conflicting prices"):
+            read_prices(PriceOptions("p.csv"), ["gpus"])
+
+
+def test_jobs_in_local_time_are_not_matched_to_prices_in_utc(capsys: pytest.CaptureFixture[str]) -> None:
+    jobs().assign(runtime_hours=2).to_csv("t.csv", index=False)
+    times = pd.date_range("2025-03-01", "2025-04-20", freq="h")
+    pd.DataFrame({"Datetime (UTC)": times, "price": times.hour}).to_csv("p.csv", index=False)
+    command = ["init", "t.csv", "--price", "p.csv", "--patience", "12h"]
+    assert main(command) == 2
+    assert "--timezone UTC" in capsys.readouterr().err
+    assert main([*command, "--timezone", "UTC"]) == 0
