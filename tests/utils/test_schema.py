@@ -117,7 +117,9 @@ def test_accepted_values_are_described_in_words() -> None:
     assert known["environment.backlog_limit"] == "a number above 0 or null"
     assert known["environment.message_loss"] == "a number from 0 to 1"
     assert known["environment.dynamics.synthetic.yield_low"] == "a number above 0 and at most 1"
-    assert known["environment.weights"] == "null or a list, each entry a number above 0"
+    assert known["environment.weights"] == (
+        "null or a list, each entry a number above 0; or a mapping by name, each value a number above 0"
+    )
     assert known["model.activation"] == "one of relu, elu, tanh"
     assert known["training.early_stopping"] == "true or false"
     assert known["environment.agent_prefix"] == "a string that is not empty"

@@ -183,6 +183,8 @@ def lowest_allowed_action(space: Any, allowed: np.ndarray | None) -> Any:
 
 def is_allowed(space: Any, action: Any, allowed: np.ndarray | None) -> bool:
     """Return whether a mask from `CommonSpaces.mask_rows` allows a valid action."""
+    if allowed is not None and isinstance(space, spaces.Discrete):  # the usual case
+        return bool(allowed[0, action - int(space.start)])
     return allowed is None or all(
         row[pick] for row, pick in zip(allowed, picks_of(space, action), strict=False)
     )

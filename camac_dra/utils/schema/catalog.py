@@ -119,7 +119,8 @@ def describe_values(node: Node) -> str:
     options = alternatives(node)
     if any(option.get("type") in ("array", "object") for option in options):
         options.sort(key=lambda option: option.get("type") != "null")  # "null or a list, each entry a or b"
-    return " or ".join(_describe_type(option) for option in options)
+    *others, last = map(_describe_type, options)
+    return "".join(f"{text}{';' * (', each ' in text)} or " for text in others) + last
 
 
 def _describe_type(node: Node) -> str:
