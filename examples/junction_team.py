@@ -1,9 +1,9 @@
 """Talking cars with a conflict resolver. RLlib trains them, and they run as Ray actors in your own Agent.
 
-    python -m examples.junction_team [ADDRESS]  # of a Ray cluster
+    python -m examples.junction_team
 
 Expect a table after about two minutes, and then the deployment. No car drives into another. But arrivals are
-no actions, so a new car can still appear on one that waits at the entry.
+no actions, so a new car can still appear on one that waits at the entry. Add an address to use a Ray cluster.
 """
 
 import sys

@@ -270,7 +270,7 @@ def test_one_resolver_serves_training_evaluation_and_deployment(trainer, tmp_pat
         camac_dra.open_run(run.folder, {"environment.factory": CHARGERS})
     deployed = run.deploy(Crowding, plant=Chargers, log_dir=tmp_path / "log")
     with pytest.raises(CapabilityError, match="--chaos: cannot be used with --policy"):
-        deploy(run.config, Request(None, "crowd", options=Options(1)))
+        deploy(run.config, Request(None, "crowd", options=Options(2)))
     log = pd.read_csv(tmp_path / "log" / "decisions.csv")
     assert log["action"].eq(1).all()
     assert log["applied"].tolist() == [0, 0, 1] * 4

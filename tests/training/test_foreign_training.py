@@ -24,7 +24,7 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import FileHandler
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import CapabilityError, ConfigurationError, ModelError
+from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config
 from tests.training.foreign_environments import HERE, Signals, Treasure, tells_the_truth
 from tests.training.small_runs import SignalAfter, assert_same_training, event_steps, resume, train
@@ -563,8 +563,10 @@ def test_config_for_the_wrong_kind_of_environment_is_rejected(tmp_path: Path) ->
         ForeignFactory.of(Config().environment)
     from camac_dra.deployment.runtime.deploy import Request, deploy
 
-    with pytest.raises(CapabilityError, match="--policy: cannot be used with environment"):
+    with pytest.raises(ConfigurationError, match=r"--policy: .*greedy"):
         deploy(config, Request(None, "greedy"))
+    with pytest.raises(ConfigurationError, match="nothing would decide"):
+        deploy(config, Request(None))
 
 
 def test_baseline_error_names_the_expected_signature():

@@ -95,8 +95,6 @@ class Request:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
         if self.agent is not None:
             self._check_agent_options()
-        elif self.rule is None and self.checkpoint is None:
-            raise ConfigurationError("nothing would decide. Give a checkpoint, a baseline or an agent")
         if self.learn and (self.rule is not None or self.checkpoint is None):
             raise ConfigurationError(
                 f"--learn: needs trained agents from a --checkpoint. The baseline {self.rule} has nothing "
@@ -206,6 +204,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
+    if request.checkpoint is None and request.rule is None and request.agent is None:
+        raise ConfigurationError("nothing would decide. Give a checkpoint, a baseline or an agent")
     if config.environment.factory is not None:
         return _deploy_third_party(config, request, say)
     _check_simulated_shop(config, request)
@@ -267,7 +267,7 @@ def _deploy_third_party(config: Config, request: Request, say: Callable[[str], N
     problem = config.environment.held_out()
     steps = request.steps or problem.max_episode_length
     rule = request.rule
-    if rule is not None and (options.agents_per_actor or options.chaos != Options().chaos):
+    if rule is not None and ((options.agents_per_actor or 1) > 1 or options.chaos != Options().chaos):
         raise CapabilityError(
             "--agents_per_actor and --chaos: cannot be used with --policy, which starts no processes"
         )
