@@ -11,9 +11,9 @@ from camac_dra.cli.data import with_data
 from camac_dra.environment.dynamics_api import dynamics_class
 from camac_dra.environment.scenarios.job_shop.dynamics import JobShop
 from camac_dra.environment.scenarios.job_shop.order_file import OrderFile
+from camac_dra.models.policy_loading import saved_config
 from camac_dra.run import main
-from camac_dra.training.evaluation.tasks import task_for
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import TraceError
 
 DATA = ["--config", "job_shop", "--data", "orders.csv", "--columns", "order=Part,time=Span, net"]
@@ -43,6 +43,19 @@ def _orders(tmp_path, monkeypatch):
 
 def config_of(scenario):
     return build_config("job_shop", {"environment.dynamics.kind": f"{__name__}.{scenario.__name__}"})
+
+
+def times(problem):
+    return dynamics_class(problem).options_of(problem).read()[0].time.tolist()
+
+
+def reopened(text):
+    return saved_config(text, "config.yaml", {})
+
+
+def without_version(text):
+    """Return a run's settings as releases up to 0.5.0 stored them."""
+    return re.sub(r" *reading_version: \d\n", "", text)
 
 
 def assert_notes_are_shown_once(capsys):
@@ -109,11 +122,17 @@ def test_new_data_do_not_inherit_the_stored_flags():
         assert (training.sigma, test.sigma) == (0.0, 0.5)
 
 
+def test_stored_columns_that_give_equal_shops_need_not_be_given_again():
+    Path("two.csv").write_text("order,machine,time,Lot\nA,A,5,A\n")
+    stored = with_data(build_config("job_shop"), "two.csv", {}, {"columns": {"order": "Lot"}}, trains=True)
+    assert times(with_data(stored, "two.csv", {}, trains=False, is_stored=True).environment.held_out()) == [5]
+
+
 def test_stored_columns_that_would_change_new_data_must_be_given_again():
     Path("two.csv").write_text("order,machine,time,Span\nA,saw,5,7\n")
     flags = {"columns": {"time": "Span"}}
     stored = with_data(build_config("job_shop"), "two.csv", {}, flags, trains=True)
-    with pytest.raises(TraceError, match="trained with --columns time=Span"):
+    with pytest.raises(TraceError, match=r"trained with --columns time=Span.*holds now$"):
         with_data(stored, "two.csv", {}, trains=False, is_stored=True)
     for path, given, time in (("two.csv", flags, 7), ("plain.csv", {}, 5)):
         problem = with_data(stored, path, {}, given, trains=False, is_stored=True).environment
@@ -127,9 +146,47 @@ def test_only_a_stored_run_opens_with_a_doubtful_table(scenario):
         with_data(build_config(scenario), "lots.csv", {}, trains=False, is_stored=True)
     config = build_config(scenario).with_value("environment.dynamics.options", {"orders": "lots.csv"})
     with pytest.raises(TraceError, match="Lots of pieces"):
-        task_for(config, probe=False).check_new_run()
-    problem = with_data(config, None, {}, trains=False, is_stored=True).environment
-    assert dynamics_class(problem).options_of(problem).read()[0].time.tolist() == [5]
+        times(config.environment)
+    with pytest.raises(TraceError, match="Lots of pieces"):
+        times(reopened(as_yaml(config)).environment)
+    old = reopened(without_version(as_yaml(config)))
+    assert times(with_data(old, None, {}, trains=False, is_stored=True).environment) == [5]
+    assert times(reopened(as_yaml(old)).environment) == [5]
+    with pytest.raises(TraceError, match="Lots of pieces"):
+        with_data(old, "lots.csv", {}, trains=False, is_stored=True)
+
+
+def test_an_old_run_reads_only_its_own_table_as_before():
+    Path("done.csv").write_text("order,machine,time,Status\nA,saw,5,Done\nA,mill,3,\n")
+    old = reopened(without_version(as_yaml(with_data(build_config("job_shop"), "done.csv", {}, trains=True))))
+    problem = with_data(old, "done.csv", {}, trains=False, is_stored=True).environment
+    assert (times(old.environment.held_out()), times(problem), times(problem.held_out())) == (
+        [5, 3],
+        [5, 3],
+        [3],
+    )
+
+
+@pytest.mark.parametrize("scenario", ["job_shop", "manufacturing"])
+def test_storage_finds_an_old_run_before_its_table_is_refused(scenario, monkeypatch, capsys):
+    Path("lots.csv").write_text("order,machine,time,Qty,Status\nA,saw,5,7,Done\nB,saw,3,7,\n")
+    command = ["--config", scenario, "--data", "lots.csv", "--storage", "kept"]
+
+    def store(config, *_):
+        folder = Path("kept", config.training.name)
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "config.yaml").write_text(without_version(as_yaml(config)))
+        raise TraceError(f"begins with {times(config.environment)}")
+
+    monkeypatch.setattr("camac_dra.training.experiment.Experiment.begin_or_resume", store)
+    for words, message in (
+        ([], "'Qty' may be"),
+        (["--environment.dynamics.options.reading_version", "1"], "begins with [5.0, 3.0]"),
+        ([], "begins with [5.0, 3.0]"),
+    ):
+        assert main([*command, *words]) == 2
+        assert message in capsys.readouterr().err
+    assert len(list(Path("kept").iterdir())) == 1
 
 
 def test_the_calendar_holds_for_training_and_test():

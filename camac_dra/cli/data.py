@@ -10,7 +10,7 @@ from camac_dra.cli.output import print_sentences
 from camac_dra.utils.command_line import output_option, path_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
+from camac_dra.utils.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 
 DATA = {
     "--data": path_option(
@@ -58,6 +58,11 @@ def _select_file(
 ) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
+    stored = config.environment.dynamics.options
+    if READING in stored and not any(name.endswith(READING) for name in settings):  # it was the former file's
+        current = {READING: CURRENT_READING}
+        test = {"evaluation": stored.get("evaluation", {}) | current}
+        config = config.with_value(OPTIONS, stored | test | (current if trains else {}))
     problem = with_order_flags(config.environment, path, flags, settings, trains=trains)
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)

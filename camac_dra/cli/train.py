@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
@@ -19,7 +19,9 @@ from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, output_option
 from camac_dra.utils.config.code_settings import trust_arguments
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.schema.scenarios import OPTIONS as OPTIONS_PATH
+from camac_dra.utils.schema.scenarios import READING
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
     from camac_dra.training.evaluation.result import ComparisonResult
     from camac_dra.training.experiment import Experiment
     from camac_dra.utils.reporting.progress import Display
+    from camac_dra.utils.schema import Config
 
 DEPLOYED = "deployed"  # the log folder of --deploy, inside the run
 DEPLOYMENT = {
@@ -48,10 +51,25 @@ OPTIONS = {
 }
 
 
+def _config(args: argparse.Namespace, overrides: dict[str, Any]) -> Config:
+    """Return the command's configuration. A run in ``--storage`` keeps its reading of a table of orders."""
+    from camac_dra.environment.dynamics_api import dynamics_class
+
+    config = build_config(args.config, overrides, args.size)
+    if args.storage is not None and READING in dynamics_class(config.environment).Settings.model_fields:
+        from camac_dra.training.persistence.storage import holds_same_reading
+
+        earlier = config.with_value(OPTIONS_PATH, {READING: 1, **config.environment.dynamics.options})
+        with suppress(ConfigurationError, TraceError):  # then no earlier release has stored this run
+            settings = {f"{OPTIONS_PATH}.{READING}": 1, **overrides}
+            earlier = with_data(earlier, args.data, settings, order_flags(args), trains=True)
+            if holds_same_reading(earlier, args.storage):
+                return earlier
+    return with_data(config, args.data, overrides, order_flags(args), trains=True)
+
+
 def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = with_data(
-        build_config(args.config, overrides, args.size), args.data, overrides, order_flags(args), trains=True
-    )
+    config = _config(args, overrides)
     address = cluster_address(args)
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(

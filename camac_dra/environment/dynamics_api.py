@@ -23,7 +23,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.schema.scenarios import KINDS
+from camac_dra.utils.schema.scenarios import KINDS, READING
 from camac_dra.utils.shop import Schedule
 from camac_dra.utils.upload.local_files import with_local_paths
 
@@ -135,6 +135,8 @@ class Dynamics(ABC):
         """Return the scenario's validated `Settings`."""
         builtin = getattr(problem.dynamics, problem.dynamics.family, None)  # a section of its own
         options = problem.dynamics.training_options
+        if READING not in cls.Settings.model_fields:  # a run stores it beside any option called orders
+            options = {name: value for name, value in options.items() if name != READING}
         if not cls.__module__.startswith("camac_dra."):  # the package's readers call `local_copy` themselves
             options = with_local_paths(options)
         return builtin or checked(cls.Settings, options, "environment.dynamics.options")

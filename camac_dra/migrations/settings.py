@@ -150,6 +150,17 @@ def drop_idle_resolver(stored: Mapping[str, Any]) -> dict[str, Any]:
     return settings
 
 
+def pin_reading_version(settings: dict[str, Any], version: int) -> None:
+    """Give settings that name a user's table of orders a ``reading_version``, in place, unless they have one.
+
+    Saving a run pins the current one, so a stored run without any was trained with version 1.
+    """
+    options, name = _section_of(settings, "environment.dynamics.options.reading_version")
+    files = (options.get("orders"), _section_of(options, "evaluation.orders")[0].get("orders"))
+    if any(file and not str(file).startswith("builtin:") for file in files):
+        options.setdefault(name, version)
+
+
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
     """Adjust a configuration saved by commit 05a069e so that its values keep their original meaning.
 

@@ -12,6 +12,7 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.imports import CODE_SETTINGS, with_code_paths
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
+from camac_dra.utils.schema.scenarios import CURRENT_READING, OPTIONS, READING, TEST_OPTIONS
 
 
 def keeps_stored_config(source: Source, size: str | None) -> bool:
@@ -42,7 +43,11 @@ def checkpoint_and_config(
         )
     text = read_config_text(manifest)
     name = f"{folder}/config.yaml"
-    _check_no_training_settings(changed_overrides(text, name, overrides))
+    changed = changed_overrides(text, name, overrides)
+    _check_no_training_settings(changed)
+    for section in (OPTIONS, TEST_OPTIONS):
+        if f"{section}.orders" in changed:  # another table is read by today's rules
+            overrides = {f"{section}.{READING}": CURRENT_READING, **overrides}
 
     def load_config(settings: dict[str, Any]) -> Config:
         if keeps_stored_config(source, size):

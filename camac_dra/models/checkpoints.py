@@ -31,6 +31,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as legacy
+from camac_dra.migrations.settings import pin_reading_version
 from camac_dra.models.files import dump_tensors, load_tensors, reporting_corruption, to_plain
 from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import migrate_parts
@@ -337,6 +338,7 @@ def parse_saved_settings(text: str, name: str) -> dict[str, Any]:
             "'environment' and 'model'"
         )
     pin_traits(data)
+    pin_reading_version(data, 1)
     return data
 
 

@@ -71,9 +71,12 @@ def read_order_frame(frame: pd.DataFrame, options: ReadOptions, name: str = "ord
     return _build_orders(name, options, *_read_table(FrameTable(name, frame, options), name))
 
 
-def read_shops(path: str, *, limited: bool = True) -> tuple[Shop, ...]:
-    """Return the plain job shops in a file, and log the reader's notes and doubts. See `read_orders`."""
-    orders = read_orders(path, ReadOptions(plain=True, limited=limited, lenient=True))
+def read_shops(path: str, *, limited: bool = True, legacy: bool = False) -> tuple[Shop, ...]:
+    """Return the plain job shops in a file, and log the reader's notes. See `read_orders`."""
+    orders = read_orders(path, ReadOptions(plain=True, limited=limited, lenient=True, legacy=legacy))
+    advice = "This scenario has no such options, so edit the file, or pass them with --config job_shop."
+    has_options = any("--" in doubt for doubt in orders.doubts)
+    refuse_doubts(() if legacy else orders.doubts, advice * has_options)
     for note in orders.notes:
         warn_once(f"{path}, l{note[1:]}" if note.lower().startswith("line ") else f"{path}: {note}")
     for doubt in orders.doubts:
@@ -144,7 +147,9 @@ def _pickled_orders(path: str, options: ReadOptions, _key: object) -> bytes:
     if is_table:
         table = OrderTable(path, file, options)
         if file.notes and options.sheet is None and len(sheets := _order_sheets(path, options)) > 1:
-            table.warn(f"The sheets {listed(sheets)} all hold orders. Join them, or choose one with --sheet.")
+            table.add_doubt(
+                f"The sheets {listed(sheets)} all hold orders. Join them, or choose one with --sheet."
+            )
         contents = _read_table(table, _stem(path))
     else:
         contents = _read_text(path, file, options)
@@ -157,7 +162,7 @@ def _check_options(options: ReadOptions) -> None:
 
 
 def _build_orders(path: str, options: ReadOptions, reading: Reading, account: Orders) -> Orders:
-    refuse_doubts(() if options.lenient or options.live else account.doubts)
+    refuse_doubts(() if options.lenient or options.legacy or options.live else account.doubts)
     instances = reading.rows.groupby("instance", sort=False)
     if options.limited:
         shop_limits.check_instances(path, instances.ngroups)

@@ -27,7 +27,7 @@ def with_data_sizes(
     chosen = selected or config
     if not is_stored or selected is not None or any(name.startswith("environment") for name in settings):
         chosen = make_room_for_data(chosen, settings, trains=trains)
-    if not is_stored or selected is not None:
+    if not trains and (not is_stored or selected is not None):  # training checks only a new run's data
         scenario.check_data(chosen.environment.held_out())
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)

@@ -67,6 +67,8 @@ def work(orders):
         ("Job,Machine,Run hours,Setup\nA,a,2,30", "Setup", 2.5, 32),
         ("Job,Machine,Cycle time,Qty\nA,a,1:30,2\nA,b,1 h,2", "Cycle time", 5, 123),
         ("Job,Machine,Cycle time,Qty,Cavities\nA,a,1,8,4", "Cavities", 2, 8),
+        ("Job,Machine,Unit time,Qty,Base qty\nA,a,60,100,50", "Base qty", 120, 6000),
+        ("Job,Machine,Minutes per 100,Qty,Base qty\nA,a,60,100,\nA,b,1,100,50", "Base qty", 62, 61),
         ("Job,Machine,Time,Zustand\nA,a,1,fertig\nA,b,2,offen", "Zustand", 2, 3),
         ("Job,Machine,Time,Status\nA,a,1,Done\nA,b,2,In progress", "In progress", 2, 3),
         ("order,step,machine,time,line\nA,1,welder,480,1\nA,1,sewing,45,2", "step", 480, 525),
@@ -102,7 +104,7 @@ def test_one_refusal_lists_every_doubt():
     assert "--now" in message
     flags = {flag.partition("=")[0]: flag for flag in reversed(offered_flags(message))}
     assert flags.keys() == {"step", "quantity", "setup", "weight", "places", "predecessors", "due"}
-    assert read(text, flags.values(), now="2024-03-04").doubts == ()
+    assert work(read(text, flags.values(), now="2024-03-04")) == pytest.approx(10 + 105 / 3600)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +140,64 @@ def test_one_refusal_lists_every_doubt():
 def test_a_doubt_is_refused_until_its_option_settles_it(text, pattern):
     message = refusal(text)
     assert re.search(pattern, message)
-    assert read(text, offered_flags(message)[-1:]).doubts == ()
+    assert read(text, offered_flags(message)[-1:], lenient=True).doubts == ()
+
+
+@pytest.mark.parametrize(
+    ("text", "flag", "pattern"),
+    [
+        ('Job,Where,Time\nA,"M1,M2",3', "machine=Where", "may be a route"),
+        ("Job,Machine,Span\nA,a,1\nB,a,0", "time=Span", "missing value"),
+        ("Job,Machine,Span\nA,a,1\nB,a,0", "time=Span (h)", "missing value"),
+        ("Job,Machine,Time,Zustand\nA,a,1,On hold\nA,b,1,Done", "status=Zustand", "'On hold'"),
+        ("Job,Machine,Time,Nr\nA,saw,1,1\nA,oven,9,1", "step=Nr", "separate operations"),
+    ],
+)
+def test_naming_an_unknown_heading_does_not_confirm_its_cells(text, flag, pattern):
+    message = refusal(text, [flag])
+    assert pattern in message
+    assert f"{flag}!" in offered_flags(message)
+    assert read(text, [f"{flag}!"], lenient=True).doubts == ()
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "flag"),
+    [
+        ("order,machine,time,Slots\nA,a,1,am\nB,a,2,pm", {}, "places="),
+        ("order,machine,time,places\nA,a|b,1,2\nB,a,2,", {}, "places="),
+        ("order,machine,time per piece,Qty,Base qty\nA,a,3,1,1 PC", {}, "base_quantity="),
+        ("order,machine,hours,Ship date\nA,a,1,TBD\nB,a,2,2024-03-09", {"now": "2024-03-04"}, "due="),
+        ("order,machine,cycle time,qty\nA,a,1,\nB,a,2,7", {"plain": True}, "quantity="),
+    ],
+)
+def test_an_unreadable_guessed_column_can_be_left_out(text, options, flag):
+    assert offered_flags(refusal(text, **options))[-1] == flag
+    assert work(read(text, [flag], **options)) == work(read(text, legacy=True, **options)) == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "plain", "route"),
+    [
+        ("order,machine,cycle time,qty\nA,a,1,10\nA,b,3,20", True, [{"a": 1}, {"b": 3}]),
+        ("order,machine,time,Status\nA,Saw,1,Done\nA,saw,3,", False, [{"Saw": 1}, {"saw": 3}]),
+        ("order,machine,time,Capacity\nA,oven,1,2\nB,oven,1,2", False, [{"oven #1": 1, "oven #2": 1}]),
+        ("order,machine,time,Slots\nA,oven,1,8\nB,oven,1,8", False, [{"oven": 1}]),
+        ("order,machine,Minutes,Minutes per 100,Qty,Base qty\nA,a,2,9,10,5", False, [{"a": 20}]),
+    ],
+)
+def test_a_stored_run_keeps_the_reading_of_its_release(text, plain, route):
+    assert routes(read(text, legacy=True, plain=plain).shops[0])["A"] == route
+
+
+def test_only_case_and_spaces_within_an_instance_merge_names():
+    rows = ["1,A,CNC-1", "1,A,CNC1", "1,A,cnc 1", "1,A,1 11", "1,A,11 1", "2,a,Cnc1"]
+    one, other = read("instance,order,machine,time\n" + "\n".join(f"{row},1" for row in rows)).shops
+    assert (one.machines, other.machines) == (("1 11", "11 1", "CNC-1", "CNC1"), ("Cnc1",))
+
+
+def test_equal_headings_are_not_offered_as_a_choice():
+    message = refusal("order,machine,time,Due,Due\nA,a,1,2,3")
+    assert "due exactly once. Remove or rename one." in message
 
 
 @pytest.mark.parametrize("heading", ["Qty", "Setup", "Release", "Places"])
@@ -154,7 +213,6 @@ def test_a_plain_job_shop_refuses_what_it_would_ignore(heading):
         ("Job,Machine,Minutes per piece,Qty\nA,a,6,100", 600),
         ("Job,Machine,Minutes per 100,Qty\nA,a,60,100", 60),
         ("Job,Machine,Hours/1000 pcs,Qty\nA,a,60,100", 6),
-        ("Job,Machine,Unit time,Qty,Base qty\nA,a,60,100,50", 120),
         ("Job,Machine,Time,Done?\nA,a,1,TRUE\nA,b,2,FALSE", 2),
         ("Job,Machine,Time,Order status\nA,a,1,Closed\nA,b,2,\nB,a,4,Open", 4),
     ],
@@ -171,11 +229,6 @@ def test_a_quantity_may_have_thousands(text):
     assert work(read_orders("week.csv", ReadOptions())) == 2100
 
 
-def test_a_ship_date_is_the_due_date_once_time_0_is_known():
-    shop = read("Job,Machine,Hours,Ship date\nA,a,1,2024-03-05", now="2024-03-04T09:00").shops[0]
-    assert shop.due.tolist() == [39]
-
-
 @pytest.mark.parametrize("seed", range(10))
 def test_finished_rows_and_spellings_change_nothing_else(seed):
     rng = random.Random(seed)
@@ -184,7 +237,7 @@ def test_finished_rows_and_spellings_change_nothing_else(seed):
     rows = ["Job,Machine,Time,Due,Status"]
     for order, route in book.items():
         for step, times in enumerate(route):
-            names = "|".join(rng.choice(["M", "m", "M ", "M-", "m\xa0"]) + name[1:] for name in times)
+            names = "|".join(rng.choice(["M", "m", "M ", "m\xa0"]) + name[1:] for name in times)
             status = rng.choice(["Done", "COMPLETED"] if step < done[order] else ["", "Open", "not started"])
             rows.append(f"{order},{names},{'|'.join(map(str, times.values()))},{'' if step else 77},{status}")
     (shop,) = read("\n".join(rows)).shops
@@ -210,7 +263,8 @@ def test_finished_rows_and_spellings_change_nothing_else(seed):
         "Job,Machine,Time (mm:ss),Setup (min)\nA,M1|M2,1:30,4",
         "Job,Op,Machine,Time\nA,10,Mill 1,3\nA,10,Mill 2,4\nB,10,saw,3",
         "Job,Op,Machine,Time\n1,1,M1,3\n1,1,M2,4\n1,2,M2,2\n1,2,M3,5\n2,1,M1,3\n2,1,M3,3",
-        "Job,Op,Machine,Time,Predecessor\nA,10,a,1,\nA,20,b,1,10",
+        "Job,Op,Machine,Time,Predecessor\nA,10,a,1,\nA,20,b,1,10\n10,10,a,1,",
+        "Job,Machine,Time,Description\nA,a,1,Rough\nA,b,1,Finished",
         "Job,Machine,Time,Part,Order date,State,Finished good,Capacity kg\nA,a,1,100-200-30,1/2/24,TX,F1,90",
         "Job,Machine,Duration\nA,a,1:30\n,b,0:20\n,c,0:00\nB,a,2:00",
         "Job,Machine,Time,Due,Weight\nA,a,1,9,4\nB,a,1,9,2",
@@ -218,7 +272,7 @@ def test_finished_rows_and_spellings_change_nothing_else(seed):
     ],
 )
 def test_a_clear_table_is_not_refused(text):
-    assert read(text).doubts == ()
+    assert read(text, lenient=True).doubts == ()
 
 
 def test_only_other_sheets_of_orders_need_a_choice():
@@ -233,7 +287,11 @@ def test_only_other_sheets_of_orders_need_a_choice():
 
 def test_the_notes_of_a_stored_run_end_with_its_doubts():
     refusal("Job,Machine,Run time,Planned Qty,Customer\nA,a,3,400,x")
-    assert OrderFile(orders="week.csv").notes()[-1].startswith("Warning: week.csv: 'Planned Qty' may be")
+    assert (
+        OrderFile(orders="week.csv", reading_version=1)
+        .notes()[-1]
+        .startswith("Warning: week.csv: 'Planned Qty' may be")
+    )
 
 
 @pytest.mark.parametrize(

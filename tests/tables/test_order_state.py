@@ -81,7 +81,7 @@ def test_a_plain_shop_has_a_state_but_manufacturing_ignores_it():
     with pytest.raises(TraceError, match="line 4: order must not be empty"):
         read_shops("state.csv", limited=False)
     Path("state.csv").write_text(HEAD + rows + "B,1,saw,1,perhaps,soon\n")
-    (shop,) = read_shops("state.csv", limited=False)
+    (shop,) = read_shops("state.csv", limited=False, legacy=True)
     assert (shop.running, shop.available) == (None, None)
 
 

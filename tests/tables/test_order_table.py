@@ -3,6 +3,7 @@
 import csv
 import io
 import random
+import re
 import zipfile
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -95,7 +96,10 @@ def test_an_order_book_is_the_same_in_every_notation(seed: int) -> None:
     rng = random.Random(seed)
     book = random_routes(rng)
     due = {order: rng.randint(-9_000, 9_000) for order in book}
-    shop, _ = read(as_table(book, due, rng), time_unit="min", now="2024-03-25")
+    text = as_table(book, due, rng)
+    is_clock = not re.search("Run time|Hours|Duration", text)
+    columns = {"step": "OpSeq"} | ({"time": "time (hh:mm)"} if is_clock else {})
+    shop, _ = read(text, time_unit="min", now="2024-03-25", columns=columns)
     assert routes(shop) == book
     np.testing.assert_equal(shop.due, [due[order] for order in shop.orders])
 
@@ -148,18 +152,18 @@ def test_all_columns_are_read_and_described() -> None:
         (STEPS + "A,Saw,a,1\nA,Saw,a,2", [{"a": 1}, {"a": 2}], "names"),
         (STEPS + "A,Saw 2,a,1\nA,Mill 1,b,2", [{"a": 1}, {"b": 2}], "names"),
         (STEPS + "A,1.50,a,1\nA,1.25,b,2", [{"b": 2}, {"a": 1}], "differ from the sequence"),
-        (f'{BASE}\nA,"M1,M2","3,5"', [{"M1": 3, "M2": 5}], "only one of its machines"),
-        (f'{BASE}\nA,M1|M2,"3,5"', [{"M1": 3.5, "M2": 3.5}], "may be a time for each machine"),
         (f"{BASE}\nA,[4 5],1\nA,[4],2", [{"4": 1, "5": 1}, {"4": 2}], "list alternative"),
-        (f"{BASE}\nA,\"['a', 'b']\",\"[1, 2]\"", [{"a": 1, "b": 2}], "each machine's time"),
-        (f"{BASE}\nA,M1/M2,1\nA,Cut/Weld,2", [{"M1": 1, "M2": 1}, {"Cut/Weld": 2}], "Columns"),
-        (f'{BASE}\nA,"Lathe, large",1', [{"Lathe, large": 1}], "Columns"),
+        (
+            f"{BASE}\nA,M1/M2,1\nA,Cut/Weld,2",
+            [{"M1": 1, "M2": 1}, {"Cut/Weld": 2}],
+            "'M1/M2' list alternative",
+        ),
+        (f'{BASE}\nA,"Lathe, large",1', [{"Lathe, large": 1}], "1 operation and 1 machine"),
         (
             f"{BASE}\nA,Mill Turn,1\nA,Mill,2\nA,Turn,3",
             [{"Mill Turn": 1}, {"Mill": 2}, {"Turn": 3}],
             "3 machines",
         ),
-        (f"{BASE}\nA,a,27:00\nA,b,1:30:30", [{"a": 1620}, {"b": 90.5}], "hours and minutes"),
         ("order,machine,Time (mm:ss)\nA,a,1:30", [{"a": 1.5}], "minutes and seconds"),
         (f"{BASE},unit\nA,a,2,h\nA,b,30,MIN", [{"a": 120}, {"b": 30}], "in minutes"),
         (f"{BASE},unit\nA,a,2,pcs\nA,b,3,m", [{"a": 2}, {"b": 3}], "not a unit of time"),
@@ -169,11 +173,15 @@ def test_all_columns_are_read_and_described() -> None:
         (f"{BASE},due,priority\nA,a,2,9,3", [{"a": 2}], "--columns weight=priority"),
         (f"{BASE},due\nA,a,200,2", [{"a": 200}], "late even in an empty shop"),
         (STEPS + "A,10 Saw,a,1\nA,20 Mill,b|c,2", [{"a": 1}, {"b": 2, "c": 2}], "only in lists: 'b', 'c'"),
-        (f'{BASE}\nA,"Press 2,5t",1\nA,Press 2,2', [{"Press 2,5t": 1}, {"Press 2": 2}], "Columns"),
-        ("order;machines;time\nA;2,5 t press;1", [{"2,5 t press": 1}], "Columns"),
+        (
+            f'{BASE}\nA,"Press 2,5t",1\nA,Press 2,2',
+            [{"Press 2,5t": 1}, {"Press 2": 2}],
+            "2 operations and 2 machines",
+        ),
+        ("order;machines;time\nA;2,5 t press;1", [{"2,5 t press": 1}], "1 operation and 1 machine"),
         (f'{BASE}\nA,"Press 2,5t|saw",1', [{"Press 2,5t": 1, "saw": 1}], "list alternative"),
-        ("order,machine,hours,qty,Unit\nA,a,2,10,m", [{"a": 20}], "may mean metres"),
-        (f"{BASE},qty,Time unit\nA,a,2,10,m", [{"a": 20}], "in minutes"),
+        ("order,machine,hours per piece,qty,Unit\nA,a,2,10,m", [{"a": 20}], "may mean metres"),
+        (f"{BASE} per piece,qty,Time unit\nA,a,2,10,m", [{"a": 20}], "in minutes"),
         (f"{BASE},due\nA,a,2,9999-12-31", [{"a": 2}], "There are no due dates"),
         (DATED + "A,a,2,3/25/24,12/31/19", [{"a": 2}], "range from 2019-12-31"),
         ("order,machine,minutes,due (min)\nA,a,2,45352", [{"a": 2}], "count from time 0"),
@@ -183,6 +191,23 @@ def test_each_reading_is_stated(text: str, route: list[dict[str, float]], note: 
     shop, notes = read(text)
     assert routes(shop) == {"A": route}
     assert note in notes
+
+
+@pytest.mark.parametrize(
+    ("rows", "columns", "route", "doubt"),
+    [
+        ('A,"M1,M2","3,5"', {"machine": "machine"}, [{"M1": 3, "M2": 5}], "may be a route"),
+        ("A,\"['a', 'b']\",\"[1, 2]\"", {"machine": "machine"}, [{"a": 1, "b": 2}], "may be a route"),
+        ('A,M1|M2,"3,5"', {"time": "time"}, [{"M1": 3.5, "M2": 3.5}], "may be a time for each machine"),
+        ("A,a,27:00\nA,b,1:30:00", {"time": "time (hh:mm)"}, [{"a": 27}, {"b": 1.5}], "needs a unit"),
+    ],
+)
+def test_a_scenario_refuses_a_doubt_until_it_is_settled(
+    rows: str, columns: dict[str, str], route: list[dict[str, float]], doubt: str
+) -> None:
+    with pytest.raises(TraceError, match=doubt):
+        read(f"{BASE}\n{rows}")
+    assert routes(read(f"{BASE}\n{rows}", columns=columns)[0]) == {"A": route}
 
 
 def test_steps_are_named_only_where_needed() -> None:
@@ -373,7 +398,8 @@ def test_limits_are_exact(monkeypatch: pytest.MonkeyPatch, limit: str, size: int
 )
 def test_other_columns_leave_a_plain_job_shop_unchanged(heading: str, cells: str) -> None:
     text = '{},order,machine,time\n{},A,saw,1\n{},A,"a, b",2\n{},A,saw,3'.format(heading, *cells.split())
-    shop, notes = read(text, Settings)
+    settled = {"operation": {"step": ""}, "duration": {"time": "time"}, "quantity": {"quantity": ""}}
+    shop, notes = read(text, Settings, columns=settled.get(heading))
     assert (routes(shop), shop.step, shop.due) == ({"A": [{"saw": 1}, {"a, b": 2}, {"saw": 3}]}, None, None)
     assert repr(heading) in notes
 

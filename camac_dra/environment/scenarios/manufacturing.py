@@ -35,13 +35,14 @@ from camac_dra.environment.scenarios.dispatching import (
     TardinessCost,
     order_slack,
 )
+from camac_dra.environment.scenarios.job_shop.order_file import ReadingVersion
 from camac_dra.environment.scenarios.shop_floor import at_next_machine, entries
-from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.tables.orders import read_orders, read_shops, refuse_doubts, select_shops
+from camac_dra.tables.orders import read_shops, select_shops
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.scenarios import CURRENT_READING, READING
 from camac_dra.utils.shop import Shop
 
 PROXIMITY_SCALE = (
@@ -71,6 +72,7 @@ class Settings(Section):
         None, description="Set a machine's mean time between failures. If null, machines never fail."
     )
     time_to_repair: Positive = Field(50.0, description="Set the mean time to repair a failed machine.")
+    reading_version: ReadingVersion = CURRENT_READING
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Report duplicate instance names."""
@@ -82,7 +84,8 @@ class Settings(Section):
         """Return the selected shops of the file, or none without a file."""
         if self.orders is None:
             return ()
-        return select_shops(read_shops(self.orders, limited=False), self.instances, self.orders)
+        shops = read_shops(self.orders, limited=False, legacy=self.reading_version == 1)
+        return select_shops(shops, self.instances, self.orders)
 
     def num_failures(self, makespan: float) -> int:
         """Return how many failures to sample for each machine, given the best ``makespan``."""
@@ -113,13 +116,13 @@ class Manufacturing(Dynamics):
         return {"orders": path, "instances": None}, len(Settings(orders=path).read())
 
     @classmethod
-    def check_data(cls, problem: EnvironmentConfig) -> None:
-        """Refuse a doubtful file of orders."""
-        if (path := cls.options_of(problem).orders) is not None:
-            doubts = read_orders(path, ReadOptions(plain=True, limited=False, lenient=True)).doubts
-            refuse_doubts(
-                doubts, "This scenario takes no --columns: edit the file, or use --config job_shop."
-            )
+    def select_data(
+        cls, problem: EnvironmentConfig, path: str, *, trains: bool
+    ) -> tuple[dict[str, Any], int]:
+        """Select all shops of a file, which a stored run may read by earlier rules."""
+        if problem.held_out().dynamics.options.get(READING) != 1:
+            return cls.data_options(path)
+        return {"orders": path, "instances": None}, len(Settings(orders=path, reading_version=1).read())
 
     @classmethod
     def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
@@ -163,7 +166,8 @@ class Manufacturing(Dynamics):
         names = self.settings.instances
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect unless orders is set")
-        self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
+        legacy = self.settings.reading_version == 1
+        self._orders = None if path is None else shop_floor.read_orders(path, names, problem, legacy=legacy)
         self._best_known = np.array([shop.best_known or 0.0 for shop in self.settings.read()])  # 0: unknown
         self._chosen = np.zeros(num_envs, int)  # (B,) the file's instances in the running episodes
         self._initial_floor: World  # the initial floor

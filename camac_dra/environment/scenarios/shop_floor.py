@@ -31,10 +31,13 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 CHANGED_BY_START = ("begun", "machine", "time", "left", "after", "ready", "free", "load")
 
 
-def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) -> dict[str, np.ndarray]:
+def read_orders(
+    path: str, names: list[str] | None, problem: EnvironmentConfig, *, legacy: bool = False
+) -> dict[str, np.ndarray]:
     """Read job shop instances, and return their ``times`` and ``route`` arrays, (I, N, L) each.
 
-    ``names`` selects the I instances to read; None selects all instances in the file.
+    ``names`` selects the I instances to read; None selects all instances in the file. For ``legacy``, see
+    `ReadOptions`.
 
     If the file has an optimal schedule, its start times are included as ``starts``.
 
@@ -42,7 +45,7 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         TraceError: the file is malformed, or names a machine that is not a resource.
         ConfigurationError: an instance is missing, or has more orders than there are agents.
     """
-    shops = read_shops(path, limited=False)
+    shops = read_shops(path, limited=False, legacy=legacy)
     chosen = select_shops(shops, names, path)
     try:
         for shop in shops:

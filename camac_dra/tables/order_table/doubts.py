@@ -9,7 +9,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.order_table.dates import are_dates
-from camac_dra.tables.order_table.headings import UNKNOWN, is_total, listed, seconds_in, unit_in
+from camac_dra.tables.order_table.headings import DESCRIPTION, UNKNOWN, is_total, listed, seconds_in, unit_in
 from camac_dra.tables.order_table.lists import stem
 from camac_dra.tables.order_table.options import USE_ORDER_BOOK
 from camac_dra.tables.order_table.table import OrderTable, narrowed
@@ -20,7 +20,6 @@ _DATE = r"[0-9]{1,4}[-/. ][A-Za-z0-9]{1,9}[-/. ][0-9]{2,4}|[A-Za-z]{3} [0-9]{1,2
 _MOMENT = (
     r"(?i)due|deadline|release|earliest|before|arriv|ready|availab|(ship|deliver|promis).*(day|week|hour)"
 )
-_DESCRIPTION = r"(?i)desc|operation|task|activity|process|text|bezeichnung"
 _ANY_MACHINE = ("", "m", "mc", "machine", "r", "resource", "wc")  # stems that name no kind of machine
 _MAX_RATIO = 4.0  # of the times of alternatives that are alike
 _MAX_ZERO_SHARE = 0.25  # of the rows; some steps, such as sign-offs, take no time
@@ -43,14 +42,14 @@ def doubt_unused_columns(table: OrderTable) -> None:
     for role, meaning in _MEANINGS.items():
         columns = table.rival_cells(role, UNKNOWN) if role == "due" else table.rival_cells(role)
         rivals = [heading for heading, cells in columns.items() if _matters(table, role, heading, cells)]
-        if not rivals:
+        if not rivals or table.is_named(role):
             continue
         question = f"{listed(rivals)} may be {meaning}"
         needs_now = role == "due" and "release" not in table and are_dates(columns[rivals[0]])
         readings = {rivals[0]: "to read it" + ", with --now DATE" * (needs_now and not table.options.now)}
         if not table.options.supports(role):
             question, readings = f"{question}, which this scenario lacks (for that, {USE_ORDER_BOOK})", {}
-        table.ask(role, question, readings | {table.headings.get(role, ""): "to ignore it"})
+        table.require_choice(role, question, readings | {table.headings.get(role, ""): "to ignore it"})
 
 
 def doubt_predecessors(table: OrderTable, rows: pd.DataFrame) -> None:
@@ -59,24 +58,23 @@ def doubt_predecessors(table: OrderTable, rows: pd.DataFrame) -> None:
     declared = table.rival_cells("predecessors")
     for heading, column in table.rival_cells("predecessors", "due", UNKNOWN).items():
         cells = column.reset_index(drop=True)
-        is_order = cells.isin(order) & (cells != order)
         is_tied = ~cells.str.fullmatch(r"(?i)|0|none")
         if heading in declared:
             ranks = dict(
                 zip(zip(order, rows.get("step", rows["rank"]), strict=True), rows["rank"], strict=True)
             )
             other = np.array([ranks.get(key, np.nan) for key in zip(order, cells, strict=True)])
-            is_tied &= is_order | ~(
-                other > rows["rank"] if "succ" in heading.lower() else other < rows["rank"]
-            )
+            is_tied &= ~(other > rows["rank"] if "succ" in heading.lower() else other < rows["rank"])
         else:  # a column that names only other orders
+            is_order = cells.isin(order) & (cells != order)
             is_tied &= bool((is_order & cells.str.contains("[A-Za-z]"))[is_tied].all())
         if is_tied.any():
             question = (
                 f"{shown(heading)} has {shown(cells[is_tied].iloc[0])}, but an operation waits only for its "
-                "order's earlier steps. Make the dependent work one order"
+                "order's earlier steps"
             )
-            table.ask("predecessors", question, {"": "to ignore it"}, is_tied)
+            remedy = "Make the dependent work one order"
+            table.doubt_cells("predecessors", question, {"": "to ignore it"}, is_tied, remedy)
 
 
 def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray) -> None:
@@ -97,9 +95,9 @@ def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray)
         differs = is_merged & (cells.groupby(operation).transform("nunique") > 1)
         if differs.any() and (heading in table.rival_cells("step") or column.str.contains("[A-Za-z]").any()):
             names = listed(cells[operation == operation[differs].iloc[0]].dropna().unique().tolist())
-            table.ask("step", f"{question}, as {shown(heading)} differs ({names})", readings, differs)
+            table.doubt_cells("step", f"{question}, as {shown(heading)} differs ({names})", readings, differs)
             return
-        if re.search(_DESCRIPTION, heading):
+        if re.search(DESCRIPTION, heading):
             is_clear |= cells.notna().groupby(operation).transform("all")
     if not is_clear.all():
         stems = rows["machine"].map(stem).str.lower().str.strip(" _-#")
@@ -109,7 +107,7 @@ def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray)
     has_peer = _has_similar_time(rows["time"], operation).groupby(rows["machine"]).transform("any")
     if (is_doubtful := is_merged & ~(is_clear & has_peer)).any():
         machines = listed(rows["machine"][operation == operation[is_doubtful].iloc[0]].tolist())
-        table.ask("step", f"{question}, on {machines}", readings, is_doubtful)
+        table.doubt_cells("step", f"{question}, on {machines}", readings, is_doubtful)
     table.note("Rows of one step are alternative machines.")
 
 
@@ -125,8 +123,10 @@ def doubt_missing_work(table: OrderTable, rows: pd.DataFrame, running: np.ndarra
     )
     if (is_doubtful := is_zero & is_doubtful).any() and not is_zero.all():
         factors = " or ".join(shown(table.headings[role]) for role in ("time", "quantity") if role in table)
-        question = f"a 0 in {factors} may stand for a missing value. Fill it in, or remove the row"
-        table.ask("time", question, {table.headings["time"]: "if it takes no time"}, is_doubtful)
+        question, remedy = f"a 0 in {factors} may stand for a missing value", "Fill it in, or remove the row"
+        table.doubt_cells(
+            "time", question, {table.headings["time"]: "if it takes no time"}, is_doubtful, remedy
+        )
 
 
 def doubt_weights(table: OrderTable, weights: pd.Series) -> None:
@@ -134,9 +134,10 @@ def doubt_weights(table: OrderTable, weights: pd.Series) -> None:
     heading = table.headings["weight"]
     table.note(f"{shown(heading)} is the cost of lateness, so orders with a larger weight come first.")
     is_usual = weights.max() <= _MAX_PRIORITY and (heading == "weight" or not (weights % 1).any())
-    if not (is_usual or re.search("(?i)tardiness|priority", heading)) and weights.nunique() > 1:
+    is_cost = is_usual or table.is_named("weight") or re.search("(?i)tardiness|priority", heading)
+    if not is_cost and weights.nunique() > 1:
         readings = {"": "for a mass", heading: "for the cost"}
-        table.ask("weight", f"{shown(heading)} may be a mass, or the cost of lateness", readings)
+        table.require_choice("weight", f"{shown(heading)} may be a mass, or the cost of lateness", readings)
 
 
 def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bool:

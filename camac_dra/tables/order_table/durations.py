@@ -86,8 +86,8 @@ def _check_setups(table: OrderTable, values: np.ndarray, units: np.ndarray, of_t
 def _ask_unit(table: OrderTable, role: str, rows: np.ndarray, units: Mapping[str, str]) -> None:
     heading = table.headings[role]
     readings = {f"{heading} ({unit})": f"for {name}" for unit, name in units.items()}
-    table.ask(
-        role, f"{table.example(role, rows)} in {shown(heading)} needs a unit", readings, rows, always=True
+    table.require_choice(
+        role, f"{table.example(role, rows)} in {shown(heading)} needs a unit", readings, rows
     )
 
 

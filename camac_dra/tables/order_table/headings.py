@@ -20,6 +20,8 @@ from camac_dra.utils.tabular.layout import plain_heading
 REQUIRED = ("order", "machine", "time")
 MOMENTS = ("release", "due", "unavailable_until")  # dates, or times that count from time 0
 UNKNOWN = "unknown"  # the role of a heading that suggests nothing
+CONFIRMED = "!"  # after a heading in ``--columns``, it settles the doubts on that column's cells
+DESCRIPTION = r"(?i)desc|operation|task|activity|process|text|bezeichnung"
 
 _ID = "(id|no|nr|num|number|nummer|code|index|idx)?"
 _ORDER = "(job|(work|production|prod|shop|manufacturing|job)?order|wo|(fertigungs)?auftrags?)"
@@ -32,7 +34,6 @@ _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|produc
 _PIECE = "(piece|pc|unit|part|item)"
 _PRODUCT = r"products?|items?|parts?|articles?|materials?|sku|artikel\w*|routes?|routings?"
 _PER_SEVERAL = r"(?i)(?:per|/)[ _]?(\d+(?:[,. ]000)?)[ _]?(?:pieces|pcs|units|parts|items)?"
-_SHIPPING = "(ship(ping|ment)?|dispatch)date|(finish|complete|deliver|need(ed)?)by"
 _WHEN = "(date|time|datetime|at|by|on)?"
 # The patterns of a role are in order of preference.
 _USUAL = {
@@ -57,7 +58,7 @@ _USUAL = {
     ],
     "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
     "quantity": [f"{_ORDER}?(quantity|qty)|pieces|pcs|menge|stückzahl", "(lot|batch)(size|quantity|qty)"],
-    "base_quantity": ["base(quantity|qty)|basismenge"],
+    "base_quantity": [],  # it must be named
     "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit"],
     "family": [f"setup(family|group|class){_ID}", f"(product|part|job)?family{_ID}"],
     "release": [f"{_ORDER}?(released?|ready|earlieststart){_WHEN}s?|freigabe", f"{_ORDER}?arrival{_WHEN}"],
@@ -79,7 +80,7 @@ ROLES = tuple(_USUAL)
 _SUGGESTIONS = (
     ("predecessors", r"pred\w*ssors?|preds?|successors?|preced\w+|depend\w+|prerequisites?|vorgänger|parent"),
     ("predecessors", r"^(after|follows|requires|waits? for|blocked by|prev\w* (op\w*|step|order|job))"),
-    ("base_quantity", r"cavit\w+|(pieces|pcs|parts) per (cycle|shot|run)"),
+    ("base_quantity", r"base (quantity|qty)|basismenge|cavit\w+|(pieces|pcs|parts) per (cycle|shot|run)"),
     ("", r"done|completed?(?! by)|scrap\w*|reject\w*|created|stamp|zone|lead|(order|entry) date|operators?"),
     ("", r"capacity (in )?(h|hrs?|hours|min|kg|t|l)"),
     ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
@@ -125,12 +126,11 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
     """
     named = dict(options.columns)
     taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
-    usual = {index: _usual_role(name) for index, name in enumerate(headings) if index not in taken.values()}
+    free = (index for index in range(len(headings)) if index not in taken.values())
+    usual = {index: _usual_role(headings[index], options.legacy) for index in free}
     matching = Matching(taken)
     for role in (role for role in ROLES if role not in named and options.supports(role)):
         ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
-        if role == "due" and not ranks and options.now:  # in a history, these are the actual dates
-            ranks = {index: 0 for index in usual if re.fullmatch(_SHIPPING, "".join(_words(headings[index])))}
         if role == "quantity" and options.plain and not is_per_piece(headings[taken.get("time", 0)]):
             continue
         if ranks:
@@ -153,7 +153,12 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
 def role_of(heading: str, options: ReadOptions) -> str:
     """Return the role that a heading may have, or an empty string."""
     named = (role for role, name in options.columns if name and folded(_bare(name)) == folded(_bare(heading)))
-    return next(named, "") or _usual_role(heading)[0]
+    return next(named, "") or _usual_role(heading, options.legacy)[0]
+
+
+def confirms(role: str, heading: str) -> bool:
+    """Return whether ``--columns role=heading`` says more than where the column is."""
+    return not heading or heading.endswith(CONFIRMED) or _usual_role(heading)[0] == role
 
 
 def seconds_in(unit: str) -> float | None:
@@ -179,8 +184,9 @@ def pieces_in(heading: str) -> int:
     return max(int(re.sub(r"\D", "", found[1])), 1) if (found := re.search(_PER_SEVERAL, heading)) else 1
 
 
-def is_total(heading: str) -> bool:
+def is_total(heading: str, legacy: bool = False) -> bool:
     """Return whether a time's heading is like "Total hours" or "Time per lot"."""
+    heading = re.sub(_PER_SEVERAL, " ", heading) if legacy else heading
     return not ({"total", "lot", "batch"}.isdisjoint(_words(heading)) or is_per_piece(heading))
 
 
@@ -206,7 +212,8 @@ def listed(headings: Sequence[str]) -> str:
 
 def _find(place: str, headings: Sequence[str], role: str, heading: str) -> int:
     by_index = dict(enumerate(headings))
-    found = _spelled(heading, by_index) or _spelled(_bare(heading), by_index)
+    spellings = (heading, heading.removesuffix(CONFIRMED), _bare(heading))
+    found = next(filter(None, (_spelled(name, by_index) for name in spellings)), [])
     if len(found) != 1:
         raise TraceError(
             f"{place}: {columns_flag(role, heading)} must name exactly one of {listed(headings)}."
@@ -217,6 +224,7 @@ def _find(place: str, headings: Sequence[str], role: str, heading: str) -> int:
 
 def _bare(heading: str) -> str:
     """Return a heading of ``--columns`` without a unit that the user may have added, as in "Setup (min)"."""
+    heading = heading.removesuffix(CONFIRMED)
     name, _, unit = heading.rpartition(" (")
     return name if name and unit_in(f"in {unit}") else heading
 
@@ -239,11 +247,12 @@ def _choose(
     if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
         is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
         chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
-    if len(chosen) > 1 and role in ("places", "status", "base_quantity"):  # their cells are checked later
+    if len(chosen) > 1 and role in ("places", "status"):  # their cells are checked later
         return
     if len(chosen) > 1:
-        flags = " or ".join(columns_flag(role, headings[index]) for index in chosen[:_MAX_LISTED])
-        matching.ties.append(f"the header must contain {role} exactly once. Remove one, or pass {flags}.")
+        distinct = (headings[index] for index in chosen[:_MAX_LISTED] if headings.count(headings[index]) == 1)
+        remedies = ["Remove or rename one", *(f"pass {columns_flag(role, name)}" for name in distinct)]
+        matching.ties.append(f"the header must contain {role} exactly once. {', or '.join(remedies)}.")
     if chosen:
         matching.indices[role] = chosen[0]
     is_checked_later = role in ("time", "setup", "quantity")  # with their cells
@@ -252,9 +261,11 @@ def _choose(
 
 
 @lru_cache(2**12)
-def _usual_role(heading: str) -> tuple[str, int]:
+def _usual_role(heading: str, legacy: bool = False) -> tuple[str, int]:
     """Return a heading's role, or an empty string, and the index of the pattern that it matches."""
-    words = _words(re.sub(_PER_SEVERAL, " per piece ", heading))
+    words = _words(heading if legacy else re.sub(_PER_SEVERAL, " per piece ", heading))
+    if legacy and re.fullmatch(f"({_MACHINE}|{_CENTRE}|job)?capacity", "".join(words)):
+        return "places", 1
     spellings: list[tuple[str, Sequence[str]]] = [("".join(words), ROLES)]
     if (index := _unit_index(words)) is not None and len(words) > 1:
         before = "".join(word for word in words[:index] if word != "in")

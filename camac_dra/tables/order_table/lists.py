@@ -65,8 +65,9 @@ def _describe_lists(table: OrderTable, is_list: np.ndarray) -> None:
     is_only_row = ~table.cells["order"].duplicated(keep=False) & ("step" not in table)
     is_doubtful = is_list & is_only_row & ~table.cells["machine"].str.contains(r"\|| or ")
     if is_doubtful.any() and not offers_choice(heading):
-        question = f"{table.example('machine', is_doubtful)} may be a route. Give each operation a row"
-        table.ask("machine", question, {heading: "if they are alternatives"}, is_doubtful)
+        question = f"{table.example('machine', is_doubtful)} may be a route"
+        readings = {heading: "if they are alternatives"}
+        table.doubt_cells("machine", question, readings, is_doubtful, "Give each operation a row")
     if is_list.any():
         table.note(f"Cells such as {table.example('machine', is_list)} list alternative machines.")
 
@@ -90,10 +91,9 @@ def _find_separators(table: OrderTable) -> dict[str, str]:
     suspects = [cell for cell in times if cell not in separators and _resembles_list(cell, known)]
     if (is_doubtful := machines.isin(suspects)).any():
         remedy = USE_ORDER_BOOK if table.options.plain else "separate them with |"
-        question = (
-            f"{table.example('machine', is_doubtful)} may be several machines. For alternatives, {remedy}"
-        )
-        table.ask("machine", question, {table.headings["machine"]: "if it is one"}, is_doubtful)
+        question = f"{table.example('machine', is_doubtful)} may be several machines"
+        readings = {table.headings["machine"]: "if it is one"}
+        table.doubt_cells("machine", question, readings, is_doubtful, f"For alternatives, {remedy}")
     return separators
 
 
@@ -166,8 +166,9 @@ def _expand_times(table: OrderTable, role: str, separators: list[str], counts: n
         and table.separator == ","
         and is_pair[has_comma].all()
     ):
-        question = f"{table.example(role, is_pair)} may be a {role} for each machine. Separate them with |"
-        table.ask(role, question, {table.headings[role]: "if it is one number"}, is_pair)
+        question = f"{table.example(role, is_pair)} may be a {role} for each machine"
+        readings = {table.headings[role]: "if it is one number"}
+        table.doubt_cells(role, question, readings, is_pair, "Separate them with |")
     return [
         entry
         for entries, repeats in zip(times, (counts // lengths).tolist(), strict=True)

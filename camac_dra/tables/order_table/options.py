@@ -25,10 +25,12 @@ class ReadOptions:
     live: bool = False  # a running shop's state: it may lack work, and has no dates without ``now``
     history: bool = False  # whether the table is past work, so that finished rows count
     lenient: bool = False  # whether to return doubts with the likelier reading, instead of refusing the table
+    legacy: bool = False  # whether to read as releases up to 0.5.0 did, for their stored runs; is lenient too
 
     def supports(self, role: str) -> bool:
         """Return whether the scenario can use a column with this role."""
-        lacking = (*_PLANNING * self.plain, *STATE * (not self.limited), *["status"] * self.live)
+        lacking = (*_PLANNING * self.plain, *STATE * (not self.limited))
+        lacking += ("status",) * (self.live or self.legacy) + ("quantity",) * (self.plain and self.legacy)
         return role not in ("predecessors", *lacking)
 
     def given(self, names: Iterable[str]) -> list[str]:

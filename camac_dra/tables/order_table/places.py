@@ -12,18 +12,21 @@ from camac_dra.tables.shop_limits import check_rows
 from camac_dra.utils.schema.base import shown
 
 _MACHINE = ["instance", "machine"]
+_MAX_LEGACY = 7  # releases up to 0.5.0 ignored a guessed column with a larger number
 
 
 def read_places(table: OrderTable, rows: pd.DataFrame) -> np.ndarray:
     """Return the number of places (O,) of each row's machine, but no more than there are orders for it.
 
     Raises:
-        TraceError: the cells are not one whole number for each machine.
+        TraceError: ``--columns`` names a column whose cells are not one whole number for each machine.
     """
     heading = table.headings["places"]
     stating = table.with_cells(pd.concat([table.cells, table.machine_cells]))
     keys = stating.cells[[role for role in _MACHINE if role in table]]
-    stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
+    stated = np.ones(len(rows))
+    with table.guessing("places"):
+        stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
     places = np.minimum(stated, rows.groupby(_MACHINE)["order"].transform("nunique").to_numpy()).astype(int)
     check_rows(table.path, places.sum())
     if (places > 1).any():
@@ -63,4 +66,6 @@ def _stated_places(table: OrderTable, machine: np.ndarray) -> np.ndarray:
     table.refuse((stated % 1 > 0) | (stated == 0), "places", "must be a whole number, 1 or more")
     is_listed = table.cells.index.duplicated(keep=False)
     table.refuse(is_listed & (stated > 1), "places", "must stand in a row with one machine, not a list")
+    if table.options.legacy and table.headings["places"] != "places" and not table.is_named("places"):
+        table.refuse(stated > _MAX_LEGACY, "places", "could also be hours, a mass or pieces")
     return table.common_values("places", stated, machine, "for a machine").fillna(1).to_numpy()

@@ -7,6 +7,7 @@ import re
 
 import pandas as pd
 
+from camac_dra.tables.order_table.headings import DESCRIPTION
 from camac_dra.tables.order_table.state import NOT_RUNNING, YES, running_marks
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.schema.base import shown
@@ -29,18 +30,17 @@ def drop_finished(table: OrderTable) -> None:
     if "status" in table:
         _apply_status(table)
     for heading, column in table.rival_cells().items():
-        cells = column.str.lower()
-        has_progress = (
-            ~cells.str.fullmatch(_OPEN) if re.search(_SIGN, heading) else cells.str.fullmatch(_BEGUN)
-        )
-        if (has_progress := has_progress & ~running_marks(table)).any() and not re.search(
-            "(?i)material|pay", heading
-        ):
-            question = f"{shown(heading)} suggests that work has been done. Give only the time that is left"
+        cells, is_sign = column.str.lower(), re.search(_SIGN, heading)
+        is_description = re.search(DESCRIPTION, heading) and not (is_sign or "stat" in heading.lower())
+        if is_description or re.search("(?i)material|pay", heading):
+            continue
+        has_progress = ~cells.str.fullmatch(_OPEN) if is_sign else cells.str.fullmatch(_BEGUN)
+        if (has_progress := has_progress & ~running_marks(table)).any():
+            question = f"{shown(heading)} suggests that work has been done"
             readings = {table.headings.get("status", ""): "to ignore it"}
-            if "status" not in table and not table.options.live and _is_done(cells, heading).any():
+            if "status" not in table and table.options.supports("status") and _is_done(cells, heading).any():
                 readings[heading] = "to leave out finished rows"
-            table.ask("status", question, readings, has_progress)
+            table.doubt_cells("status", question, readings, has_progress, "Give only the time that is left")
 
 
 def _apply_status(table: OrderTable) -> None:
@@ -51,23 +51,24 @@ def _apply_status(table: OrderTable) -> None:
         status = status.mask(status == "", status.groupby(order).transform("max"))
     is_done = _is_done(status, heading)
     if is_done.all():
-        table.ask(
-            "status", f"{shown(heading)} marks every row as finished", {"": "to plan them"}, always=True
-        )
+        table.require_choice("status", f"{shown(heading)} marks every row as finished", {"": "to plan them"})
         return
     if (is_unclear := ~(is_done | status.str.fullmatch(_OPEN) | running_marks(table))).any():
         question = (
-            f"{table.example('status', is_unclear)} in {shown(heading)} does not say how much work is left. "
-            "Remove what is not to be planned, and mark work in progress in a column running"
+            f"{table.example('status', is_unclear)} in {shown(heading)} does not say how much work is left"
         )
+        remedy = "Remove what is not to be planned, and mark work in progress in a column running"
         readings = {heading: "to plan all unfinished rows in full"} if is_done.any() else {}
-        table.ask("status", question, readings | {"": "to plan every row in full"}, is_unclear)
+        table.doubt_cells(
+            "status", question, readings | {"": "to plan every row in full"}, is_unclear, remedy
+        )
     if (
         "step" in table
         and (is_split := is_done & ~is_done.groupby([*order, cells["step"]]).transform("all")).any()
     ):
-        question = "only one of this step's rows is finished. If they are alternatives, mark them all"
-        table.ask("status", question, {heading: "to plan the others"}, is_split)
+        question = "only one of this step's rows is finished"
+        remedy = "If they are alternatives, mark them all"
+        table.doubt_cells("status", question, {heading: "to plan the others"}, is_split, remedy)
     if is_done.any():
         table.note(f"Finished rows, by {shown(heading)}: {is_done.sum():,}. They are not planned.")
         for role in (role for role in ("release", "due", "weight", "quantity") if role in table):

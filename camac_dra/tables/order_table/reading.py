@@ -74,7 +74,8 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     unavailable_until = times.pop("unavailable_until", None)
     rows = rows.assign(**steps, **times)
     running = running_marks(table)
-    rows["time"] *= np.where(running, 1.0, _quantities(table, order))
+    with table.guessing("quantity"):
+        rows["time"] *= np.where(running, 1.0, _quantities(table, order))
     if "setup" in table:
         rows["setup"] = rows["setup"].fillna(0.0)
         if "family" in table:
@@ -104,11 +105,12 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
 
 
 def _ignore_needless_columns(table: OrderTable) -> None:
+    are_totals = is_total(table.headings["time"], table.options.legacy)
     reasons = {
         "family": ("setup" not in table, "there are no set-up times"),
         "weight": ("due" not in table, "there are no due dates"),
-        "quantity": (is_total(table.headings["time"]), "the times are totals"),
-        "base_quantity": (is_total(table.headings["time"]), "the times are totals"),
+        "quantity": (are_totals, "the times are totals"),
+        "base_quantity": (are_totals, "the times are totals"),
         "best_known": ("due" in table, "the makespan is not the goal when there are due dates"),
         "places": (table.options.live, "a running shop must name each place as a machine"),
         "optimal_start": (not table.options.plain, "it describes a plain job shop"),
@@ -163,22 +165,26 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     time = table.headings["time"]
     if "quantity" not in table:
         is_cycle = "cycle" in time.casefold() and not table.unused_headings()
-        if is_per_piece(time) and not (is_cycle or table.rival_cells("quantity")):
+        if is_per_piece(time) and not (
+            is_cycle or table.rival_cells("quantity") or table.is_named("quantity")
+        ):
             readings = {"HEADING": "to multiply it", "": "if it is the time for the whole order"}
-            table.ask("quantity", f"{shown(time)} has no quantity beside it", readings)
+            table.require_choice("quantity", f"{shown(time)} has no quantity beside it", readings)
         return 1.0
     stated = pd.Series(table.numbers("quantity", optional=True))
     varies = stated.groupby(order).transform("nunique") > 1
     quantities = stated.fillna(stated.groupby(order).transform("first").mask(varies))
     table.refuse(quantities.isna(), "quantity", "must be given, unless the order's other rows agree on one")
     heading = table.headings["quantity"]
-    base = np.full(len(order), float(pieces_in(time)))
+    base = np.full(len(order), 1.0 if table.options.legacy else float(pieces_in(time)))
     if "base_quantity" in table:
-        base = np.nan_to_num(table.numbers("base_quantity", optional=True), nan=1.0)
+        base = np.nan_to_num(
+            table.numbers("base_quantity", optional=pieces_in(time) > 1), nan=pieces_in(time)
+        )
         table.refuse(base == 0.0, "base_quantity", "must be above 0")
-    elif not is_per_piece(time) and (quantities != 1.0).any():
+    elif not (is_per_piece(time) or table.is_named("quantity")) and (quantities != 1.0).any():
         question = f"{shown(time)} may be for one piece, or for all of {shown(heading)}"
-        table.ask("quantity", question, {heading: "for one piece", "": "for all"})
+        table.require_choice("quantity", question, {heading: "for one piece", "": "for all"})
     divisor = ", and divided by the number of pieces that it is for" * bool((base != 1.0).any())
     table.note(f"{shown(time)} is multiplied by {shown(heading)}{divisor}.")
     if varies.any():

@@ -154,7 +154,8 @@ def _check_unused_machines(
         and not machines.options.live
     ):
         name = names[is_odd].iloc[0]
-        question = (
-            f"{shown(name)} is stopped, but no order uses it.{did_you_mean(name, known)} Correct the name"
+        question = f"{shown(name)} is stopped, but no order uses it"
+        remedy = f"{did_you_mean(name, known)} Correct the name".lstrip()
+        machines.doubt_cells(
+            "machine", question, {machines.headings["machine"]: "if it is right"}, is_odd, remedy
         )
-        machines.ask("machine", question, {machines.headings["machine"]: "if it is right"}, is_odd)

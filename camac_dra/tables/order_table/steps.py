@@ -39,7 +39,7 @@ def continue_orders(table: OrderTable) -> None:
     is_layout = not named.duplicated().any() and 4 * is_continued.sum() >= len(cells)  # each is named once
     if (is_doubtful := is_continued & ~(rise > 0) & (table.cells["order"] == "")).any() and not is_layout:
         readings = {table.headings["order"]: "if it continues the order above it"}
-        table.ask("order", "this row has no order. Name it", readings, is_doubtful)
+        table.doubt_cells("order", "this row has no order", readings, is_doubtful, "Name it")
     table.note("a row without an order continues the order above it.", is_continued)
     names = {role: cells[role] for role in ("instance", "order") if role in table}
     filled = {role: column.mask(is_continued & (column == "")).ffill() for role, column in names.items()}
@@ -92,10 +92,9 @@ def _plain_ranks(table: OrderTable, order: np.ndarray, source: np.ndarray) -> np
     fallback = "so each order's rows are its route, from top to bottom"
     if (rank := _step_numbers(steps, order)) is None:
         if (repeated := _repeats(_named_steps(table, order, source)[0]) & (steps != "")).any():
-            question = (
-                f"{table.example('step', repeated)} may have alternative machines. For that, {USE_ORDER_BOOK}"
-            )
-            table.ask("step", question, {"": "to run every row in turn"}, repeated)
+            question = f"{table.example('step', repeated)} may have alternative machines"
+            remedy = f"For that, {USE_ORDER_BOOK}"
+            table.doubt_cells("step", question, {"": "to run every row in turn"}, repeated, remedy)
         table.ignore("step", f"it does not number every row, {fallback}")
         return source
     for rule, wrong in _numbering_faults(table, order, rank).items():

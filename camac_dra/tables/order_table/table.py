@@ -24,11 +24,12 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular import decimals
 from camac_dra.utils.tabular.header import Header, find_header_with, folded
+from camac_dra.utils.tabular.layout import plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
 _OF_MACHINES = ("instance", "machine", "family", "unit", "best_known", "places", "status", *STATE)
-_GAPS = r"(?<!\d)[_.]|[_.](?!\d)"  # in a folded name; 1-11 and 11-1 still differ
+_SPACES = r"(?<!\d) | (?!\d)"  # "1 11" and "11 1" still differ
 _NARROW = {code + 0xFEE0: code for code in range(ord("!"), ord("~") + 1)}
 _NUMERIC = ("time", "setup", "quantity", "base_quantity", "weight", "places", *headings.MOMENTS)
 _NO_END = ("?", "unavailable", "not available")  # in unavailable_until, these do not mean "available"
@@ -87,23 +88,42 @@ class OrderTable(Trace):
             message = f"{line[0].upper()}{line[1:]}: {message}"
         self.notes.append(message)
 
-    def warn(self, message: str, rows: Any = None) -> None:
+    def add_doubt(self, message: str, rows: Any = None) -> None:
         """Add one of the ``doubts``, with the first line that is marked in ``rows`` (J,), if given."""
         self.doubts.append(f"{self.path}{'' if rows is None else f', {self.line(rows)}'}: {message}")
 
-    def ask(
-        self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, *, always: bool = False
+    def require_choice(
+        self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, remedy: str = ""
     ) -> None:
         """Add a doubt with an option for each of the ``readings``, which give the effect of each heading.
 
-        It is only a note if ``--columns`` names the role, unless it ``always`` holds.
+        ``remedy`` is a change to the file that settles it too.
         """
-        if self.is_named(role) and not always:
-            self.note(f"{question.partition('. ')[0]}, but --columns settles it.", rows)
-        else:
-            flags = (f"{headings.columns_flag(role, name)} {effect}" for name, effect in readings.items())
-            joint = ", or pass" if ". " in question else ". Pass"  # a second sentence is another remedy
-            self.warn(f"{question}{joint} {', or '.join(flags)}.", rows)
+        flags = (f"{headings.columns_flag(role, name)} {effect}" for name, effect in readings.items())
+        advice = f"{remedy}, or pass" if remedy else "Pass"
+        self.add_doubt(f"{question}. {advice} {', or '.join(flags)}.", rows)
+
+    def doubt_cells(
+        self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, remedy: str = ""
+    ) -> None:
+        """Call `require_choice`, unless ``--columns`` omits the role or confirms its column."""
+        named = dict(self.options.columns).get(role)
+        if named is not None and headings.confirms(role, named):
+            self.note(f"{question}, but --columns settles it.", rows)
+            return
+        marks = {name: headings.CONFIRMED * (not headings.confirms(role, name)) for name in readings}
+        readings = {name + marks[name] * (name == self.headings.get(role)): readings[name] for name in marks}
+        self.require_choice(role, question, readings, rows, remedy)
+
+    @contextmanager
+    def guessing(self, role: str) -> Iterator[None]:
+        """Turn a `TraceError` into a doubt, unless ``--columns`` names the role or the shop is running."""
+        try:
+            yield
+        except TraceError as error:
+            if self.is_named(role) or self.options.live:
+                raise
+            self.doubts.append(f"{error} Correct it, or pass {headings.columns_flag(role)} to ignore it.")
 
     @contextmanager
     def deferring(self) -> Iterator[None]:
@@ -147,23 +167,29 @@ class OrderTable(Trace):
         return names.to_numpy()
 
     def merge_spellings(self, role: str) -> None:
-        """Give names that differ only in case, spaces, hyphens or dots their most frequent spelling.
+        """Give an instance's names that differ only in case or spaces their most frequent spelling.
 
         Orders, and any names of a running shop, are identifiers, so they are doubted instead.
         """
-        if role not in self:
+        if role not in self or self.options.legacy:
             return
-        first: dict[str, str] = {}
-        names = dict(Counter(self.cells[role].tolist() + self.machine_cells[role].tolist()).most_common())
-        usual = {name: first.setdefault(re.sub(_GAPS, "", folded(name)) or name, name) for name in names}
-        if twins := next(([name, other] for other, name in usual.items() if name != other), None):
+        cells = pd.concat([self.cells, self.machine_cells])
+        keys = list(zip(cells.get("instance", [""] * len(cells)), cells[role].tolist(), strict=True))
+        first: dict[tuple[str, str], str] = {}
+        usual = {
+            (shop, name): first.setdefault((shop, re.sub(_SPACES, "", plain_heading(name).casefold())), name)
+            for (shop, name), _ in Counter(keys).most_common()
+        }
+        if twins := next(([name, other] for (_, other), name in usual.items() if name != other), None):
             spellings = f"{shown(self.headings[role])} has {twins[0]!a} and {twins[1]!a}"
             if role == "order" or self.options.live:
-                self.ask(role, f"{spellings}. Spell them alike", {self.headings[role]: "if they differ"})
+                readings = {self.headings[role]: "if they differ"}
+                self.doubt_cells(role, spellings, readings, remedy="Use one spelling")
             else:
                 self.note(f"{spellings}, which are read as one {role}.")
-                self.machine_cells = self.machine_cells.assign(**{role: self.machine_cells[role].map(usual)})
-                self.replace_cells(self.cells.assign(**{role: self.cells[role].map(usual)}))
+                cells = cells.assign(**{role: [usual[key] for key in keys]})
+                self.machine_cells = cells.iloc[len(self.cells) :]
+                self.replace_cells(cells.iloc[: len(self.cells)])
 
     def numbers_or_nan(self, role: str) -> np.ndarray:
         """Return a column (J,) of numbers, with NaN for all other cells."""
@@ -196,7 +222,8 @@ class OrderTable(Trace):
         self.headings = {
             role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
         }
-        for role, name in self.options.columns:  # which may add a unit
+        for role, given in self.options.columns:  # which may add a unit
+            name = given.removesuffix(headings.CONFIRMED)
             if name and headings.unit_in(name) and folded(name) != folded(self.headings[role]):
                 self.headings[role] = name
         optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]

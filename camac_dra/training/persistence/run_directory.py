@@ -45,6 +45,7 @@ from camac_dra.utils.file_handler import (
 )
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.scenarios import READING
 
 
 class CheckpointStore:
@@ -364,6 +365,9 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
     for name in (*left_out, "check_memory"):
         del data["training"][name]
     data["environment"].get("dynamics", {}).pop("traits", None)  # they follow from the scenario's name
+    options = data["environment"].get("dynamics", {}).get("options", {})
+    for section in (options, options.get("evaluation", {})):
+        section.pop(READING, None)  # a stored run keeps its own
     for path in _ADDED_SETTINGS:
         parent, _, name = path.rpartition(".")
         if config.value_at(parent) is not None and config.value_at(path) == config.default_at(path):

@@ -37,6 +37,7 @@ from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
+from camac_dra.utils.schema.scenarios import READING, dynamics_section
 
 
 @dataclass(frozen=True)
@@ -84,6 +85,17 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
             changes = _changed_settings(config, parent / name, moved)
             _relocate(parent / name, moved, data)
         yield StoredRun(config, changes, url)
+
+
+def holds_same_reading(config: Config, storage: str) -> bool:
+    """Return whether ``storage`` holds the run of ``config``, and that has the same ``reading_version``."""
+    if is_url(storage):
+        check_no_credentials(storage, "--storage")
+    data = data_digests(config)
+    name = _run_name(_with_critic_of_earlier_release(config, storage, data), data)
+    text = _read_stored(storage, f"{name}/{CONFIG}").decode()
+    saved = dynamics_section(parse_saved_settings(text, name)) if text else {}
+    return bool(saved.get("options", {}).get(READING) == config.environment.dynamics.options[READING])
 
 
 def _run_name(config: Config, data: Mapping[str, str]) -> str:

@@ -9,6 +9,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Literal, NoReturn
 
+from camac_dra.migrations.settings import pin_reading_version
 from camac_dra.utils.config.config_file import (
     MAX_CONFIG_BYTES,
     SHIPPED,
@@ -44,7 +45,7 @@ from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MAX_LISTED, settings
 from camac_dra.utils.schema.python_values import stored_parts
 from camac_dra.utils.schema.resolver import Resolver, changed_options, storable_form
-from camac_dra.utils.schema.scenarios import dynamics_section
+from camac_dra.utils.schema.scenarios import CURRENT_READING, dynamics_section
 from camac_dra.utils.schema.yaml_format import MAX_DEPTH, MAX_NODES
 
 COMMAND_LINE = "command line"
@@ -445,12 +446,15 @@ class _Placeholder:
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
     """Return the configuration as YAML text. With ``changed_only``, default values are omitted.
 
-    Loading the text gives a configuration equal to the original.
+    Loading the text gives a configuration equal to the original, except that a table of orders gains
+    its ``reading_version``.
 
     Raises:
         ConfigurationError: a value cannot be saved, or the text would be too large to load.
     """
     data = as_portable_dict(config, changed_only=changed_only)
+    if not changed_only:
+        pin_reading_version(data, CURRENT_READING)
     text = dump_yaml(data)
     if not _is_loadable(text):
         raise ConfigurationError(

@@ -7,7 +7,7 @@ serves. Runs store every setting, so a change here does not affect them.
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from pydantic import Field
 
@@ -16,6 +16,8 @@ from camac_dra.utils.schema.base import Section, Text, setting
 
 OPTIONS = "environment.dynamics.options"
 TEST_OPTIONS = f"{OPTIONS}.evaluation"
+READING = "reading_version"  # the option that says by which rules a table of orders is read
+CURRENT_READING: Final = 2
 
 
 @dataclass(frozen=True)

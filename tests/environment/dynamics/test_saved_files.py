@@ -184,7 +184,8 @@ def test_manufacturing_scenario_reports_mistakes_in_order_names_and_instance_lis
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     orders = write_file(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
-    build(dynamics={"kind": "manufacturing", "options": {"orders": orders}})
+    with pytest.raises(TraceError, match=r"(?s)'B7' and 'b7'.*edit the file, or pass them with --config"):
+        build(dynamics={"kind": "manufacturing", "options": {"orders": orders}})
     build(dynamics={"kind": "manufacturing", "options": {"instances": ["may"]}})
     assert "instances: has no effect" in caplog.text
     with pytest.raises(ConfigurationError, match="instances: contains 'may' 2 times"):

@@ -1,12 +1,11 @@
 """The options that select a file of orders, and say how to read it."""
 
-import pickle
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import fields, is_dataclass, replace
 from datetime import date
 from pathlib import Path
-from typing import Annotated, Any, ClassVar, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 import numpy as np
 from pydantic import BeforeValidator, Field
@@ -20,9 +19,13 @@ from camac_dra.utils.config.validation import checked
 from camac_dra.utils.errors import TraceError, escape_unprintable
 from camac_dra.utils.schema.base import BUILTIN, Place, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.scenarios import CURRENT_READING, READING
 from camac_dra.utils.shop import Shop, tardiness
 
 READING_OPTIONS = ("columns", "sheet", "time_unit", *DATE_OPTIONS)
+ReadingVersion = Annotated[
+    Literal[1, 2], Field(description="A run stores this. With 1, the table is read as it was up to 0.5.0.")
+]
 
 
 def _date_to_text(value: Any) -> Any:
@@ -70,12 +73,15 @@ class OrderFile(Section):
     time_zone: Text | None = Field(
         None, description="Set the zone of the working hours and of local dates, as in Europe/Berlin."
     )
+    reading_version: ReadingVersion = CURRENT_READING
 
     @classmethod
     def for_data(cls, problem: EnvironmentConfig, path: str) -> Self:
         """Return the options that read a whole ``--data`` file, given the arguments of `select_data`."""
         options = problem.held_out().dynamics.options
-        reading = {name: options[name] for name in READING_OPTIONS if options.get(name) is not None}
+        reading = {
+            name: options[name] for name in (*READING_OPTIONS, READING) if options.get(name) is not None
+        }
         return checked(cls, {"orders": path, **reading}, "environment.dynamics.options")
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -112,7 +118,7 @@ class OrderFile(Section):
         return (*notes, *(f"Warning: {each}" for each in reading_warnings(orders)))
 
     def options(self) -> ReadOptions:
-        """Return the reader's options, which are lenient so that stored runs open; see `check_data`."""
+        """Return the reader's options."""
         columns = tuple((role, heading or "") for role, heading in (self.columns or {}).items())
         return ReadOptions(
             columns,
@@ -120,7 +126,7 @@ class OrderFile(Section):
             time_unit=self.time_unit,
             plain=self.plain,
             history=getattr(self, "half", None) is not None,
-            lenient=True,
+            legacy=self.reading_version == 1,
             **{name: getattr(self, name) for name in DATE_OPTIONS},
         )
 
@@ -146,12 +152,22 @@ def refuse_dropped_options(
     dropped = []
     for flag, trial in trials.items():
         with suppress(TraceError):
-            dropped += [flag] * (pickle.dumps(read(trial)) != pickle.dumps(read(options)))
+            dropped += [flag] * (_as_lists(read(trial)) != _as_lists(read(options)))
     if dropped:
+        example = ", such as --hours 00:00-24:00" * dropped[0].startswith("--hours")
         raise TraceError(
             f"{source}: the run was trained with {' '.join(dropped)}, which would change this table. Pass "
-            "that again, or the value that holds now, such as --hours 00:00-24:00"
+            f"that again, or the value that holds now{example}"
         )
+
+
+def _as_lists(value: Any) -> Any:
+    """Return dataclasses, tuples and arrays as nested lists, which compare by value."""
+    if is_dataclass(value):
+        value = tuple(getattr(value, field.name) for field in fields(value))
+    if isinstance(value, tuple):
+        return list(map(_as_lists, value))
+    return value.tolist() if isinstance(value, np.ndarray) else value
 
 
 def reading_notes(orders: Orders, source: str, *, plain: bool = False) -> tuple[str, ...]:

@@ -14,7 +14,6 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.score_metric import GAP, ScoreMetric
-from camac_dra.tables.orders import read_orders, refuse_doubts
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
@@ -54,12 +53,6 @@ class ShopScenario(Dynamics):
             options = {**problem.dynamics.options, "instances": [shop.name for shop in shops]}
             batches.append((problem.with_value("dynamics.options", options), len(shops)))
         return batches or super().evaluation_batches(problem, num_episodes)
-
-    @classmethod
-    def check_data(cls, problem: EnvironmentConfig) -> None:
-        """Refuse a doubtful file of orders."""
-        if (file := cls.options_of(problem)).orders is not None:
-            refuse_doubts(read_orders(file.orders, file.options()).doubts)
 
     @classmethod
     def data_notes(cls, problem: EnvironmentConfig) -> tuple[str, ...]:
