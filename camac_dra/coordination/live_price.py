@@ -27,10 +27,7 @@ _log = logging.getLogger(__name__)
 
 
 class Fault(Enum):
-    """The ways in which a price reading can fail.
-
-    Each member's value is a description, under which `Plant.incidents` reports the count of such failures.
-    """
+    """The ways in which a price reading can fail. The values are keys of `Plant.incidents`."""
 
     MISSING = "the price was missing"
     UNREADABLE = "the price was unreadable"

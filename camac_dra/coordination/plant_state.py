@@ -48,10 +48,7 @@ class PlantState:
 
 
 def check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:
-    """Validate an array of measured values, and return a copy.
-
-    Infinite values are allowed for capacities, and negative values are allowed for prices.
-    """
+    """Return a validated copy of measured values. Capacities may be infinite, and prices negative."""
     values = check_array(name, value, PlantError, shape).copy()  # plants may reuse their buffers
     if name.endswith("price"):
         check_each(name, values, np.isfinite(values), "finite", PlantError)

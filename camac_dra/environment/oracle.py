@@ -24,10 +24,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class Episodes:
-    """A recording of the demand, prices and other exogenous events in B episodes.
-
-    These events are the same whichever actions the agents take.
-    """
+    """The demand, prices and other events of B episodes that do not depend on the agents' actions."""
 
     dynamics: Dynamics
     weights: np.ndarray  # (B, N)

@@ -57,11 +57,9 @@ def environment_section(
 
 
 def describe_trace_costs(config: EnvironmentConfig) -> str | None:
-    """Return a message that tells the user which prices and agent weights the replayed scenario uses.
+    """Return a message on a replayed trace's prices and agent weights, or None if there is no trace.
 
-    A replayed scenario reads a trace, which is a file of recorded demand or charging sessions. The message
-    also warns if training and evaluation use the same part of the trace. If the scenario has no trace, the
-    result is None.
+    It also warns if training and evaluation use the same part of the trace.
     """
     trace = config.dynamics.replay or config.dynamics.sessions
     if trace is None:

@@ -537,7 +537,6 @@ class VectorEnvironment:
     # Internals --------------------------------------------------------------------------------------
 
     def _seed_generators(self, seed: int) -> None:
-        """Reseed all generators from one seed, and reset the episode counter."""
         self._rngs = generators(seed)
         self._episode = self._first_episode
 
@@ -569,7 +568,6 @@ class VectorEnvironment:
         return self.observations
 
     def _check_running(self) -> None:
-        """Raise `ActionError` if no episode is running."""
         if self._over:
             raise ActionError("step: no episode is running; call reset() first")
 

@@ -532,11 +532,7 @@ class JointPolicy:
             return False
 
     def _check_flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
-        """Return an observation as a float32 array for the network.
-
-        Raises:
-            ModelError: the observation has the wrong shape or is not finite.
-        """
+        """Return an observation as float32; raise `ModelError` if it has the wrong shape or is not finite."""
         if not self._is_flat(observation):
             got = observation.shape if isinstance(observation, np.ndarray) else shown(observation)
             needs_agent_id = agent_id is None and self.team is not None and self.team.own_spaces is not None

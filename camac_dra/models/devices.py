@@ -22,10 +22,7 @@ def device_of(network: nn.Module) -> torch.device:
 
 
 def move_to[Network: nn.Module](network: Network, device: torch.device | str) -> Network:
-    """Move a network to ``device`` in place, and return the network.
-
-    Tensors in ordinary attributes are moved too, including tensors inside containers.
-    """
+    """Move a network to ``device`` in place, with tensors in its attributes and containers, and return it."""
     network.to(device)
     for module in network.modules():
         attributes = vars(module)

@@ -50,10 +50,7 @@ class ActionDistribution(ABC):
 
 
 class ActionHead(ABC):
-    """Base class for turning a network's outputs into action distributions.
-
-    Each subclass handles one kind of action space, and specifies how many outputs the network must have.
-    """
+    """Base class for turning a network's outputs into distributions over one kind of action space."""
 
     num_outputs: int  # O of the policy network's last layer
     action_shape: tuple[int, ...]  # of one agent's action: () or (D,)
@@ -144,11 +141,7 @@ class CategoricalDistribution(ActionDistribution):
 
 
 class CategoricalHead(ActionHead):
-    """Head for ``Discrete`` and ``MultiDiscrete`` action spaces.
-
-    A ``Discrete`` action has one component. The components of a ``MultiDiscrete`` action are padded to the
-    size of the largest component.
-    """
+    """Head for ``Discrete`` and ``MultiDiscrete`` action spaces, whose components are padded to one size."""
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         self.sizes = sizes
@@ -362,10 +355,7 @@ class DeterministicDistribution(ActionDistribution):
 
 
 class DeterministicHead(ActionHead):
-    """A deterministic action head that uses the network's outputs directly as an agent's bids.
-
-    The action space is a two-dimensional ``Box`` with bounds 0 and 1.
-    """
+    """Uses the network's outputs directly as an agent's bids, in a two-dimensional ``Box`` from 0 to 1."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.action_shape = shape
@@ -433,11 +423,7 @@ class DeterministicBoxHead(GaussianHead):
 
 
 def make_action_head(space: spaces.Space) -> ActionHead:
-    """Return the head for an action space.
-
-    The supported spaces are zero-based Discrete and MultiDiscrete, a one-dimensional Box, a `MixedSpace`,
-    and the two-dimensional Box used for bids. Any other space raises ``ConfigurationError``.
-    """
+    """Return the head for an action space, or raise `ConfigurationError` if the space is not supported."""
     if isinstance(space, spaces.Box) and len(space.shape) == 2:
         return DeterministicHead(space.shape)
     if isinstance(space, spaces.Discrete) and space.start == 0:

@@ -36,9 +36,7 @@ class EvaluationMode:
     def __call__(self, model: nn.Module, inputs: tuple[Any, ...], forward: Forward | None = None) -> None:
         """Put ``model`` into evaluation mode.
 
-        On the first training pass, this hook also runs the model on a few of the inputs, to check whether the
-        model has random or mode-dependent behaviour that needs a warning. These test runs call ``forward``,
-        which defaults to ``model.forward``.
+        The first training pass also probes ``forward`` for random or mode-dependent behaviour, to warn of it.
         """
         if model.training:
             model.eval()

@@ -156,11 +156,7 @@ def _check_expanded_size(value: Any, max_bytes: int) -> None:
 
 @contextmanager
 def reporting_corruption(path: StrPath) -> Iterator[None]:
-    """Convert errors raised in the ``with`` block to an error saying that the checkpoint is corrupt.
-
-    Raises:
-        CheckpointError: the block raised an error that indicates malformed state.
-    """
+    """Convert the block's errors that indicate malformed state to a `CheckpointError`."""
     try:
         yield
     except CamacError:

@@ -141,11 +141,7 @@ class PolicyMapping:
         return np.flatnonzero(np.asarray(self.assignment) == self.policies.index(policy))
 
     def differences(self, other: PolicyMapping) -> dict[str, str]:
-        """Return a message for each way in which this mapping differs from ``other``.
-
-        The agents, resources, observations and actions are compared. The assignment of agents to policies is
-        not compared.
-        """
+        """Return a message for each difference from ``other``, apart from the assignment to policies."""
         pairs = {
             "agents": (self.agent_ids, other.agent_ids),
             "resources": (self.resources, other.resources),

@@ -29,10 +29,7 @@ from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
 @contextmanager
 def reporting_inexact_migration(name: str) -> Iterator[None]:
-    """Convert an ``InexactError`` raised in the block to a ``CheckpointError``.
-
-    The error message names a git commit of this project that can still load the checkpoint.
-    """
+    """Convert the block's ``InexactError`` to a ``CheckpointError`` that names a commit which can load it."""
     try:
         yield
     except InexactError as error:

@@ -119,7 +119,6 @@ def _check_action_scaling(modules: Any, connector: module_to_env.NormalizeAndCli
 
 
 def _flatten_pipeline(pipeline: Any) -> list[Any]:
-    """Return the connectors of a possibly nested pipeline as a flat list."""
     if type(pipeline) not in (env_to_module.EnvToModulePipeline, module_to_env.ModuleToEnvPipeline):
         return [pipeline]
     return [connector for part in pipeline.connectors for connector in _flatten_pipeline(part)]

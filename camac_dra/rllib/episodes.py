@@ -128,7 +128,6 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         return ArrayEpisodes(columns, done, self.finals[selected], self.modules, assignment, self.held_steps)
 
     def __getitem__(self, item: Any) -> ArrayEpisodes:
-        """Delegate to `slice`."""
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:

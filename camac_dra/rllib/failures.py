@@ -41,10 +41,7 @@ def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any
 
 
 def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:
-    """Make an algorithm raise any exception object that one of its env runners returns as a result.
-
-    This function can be passed to RLlib as the ``on_algorithm_init`` callback.
-    """
+    """Make an algorithm raise the errors that its env runners return; an ``on_algorithm_init`` callback."""
     for group in (algorithm.env_runner_group, algorithm.eval_env_runner_group):
         if group is not None:
             watch_remote_results(group, _raise_if_error)

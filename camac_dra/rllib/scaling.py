@@ -76,10 +76,7 @@ class _EntitiesFromRaw(_FromRaw, EntityScaler):
 
 
 def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
-    """Return the scaler that `ObservationScaling` uses for observations of the given shape.
-
-    The shape is (F,) for F features. It is (E, F + 1) for E entities, each with F features and a mask value.
-    """
+    """Return the scaler for observations (F,), or (E, F + 1) for E entities with a mask column."""
     return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
 
 

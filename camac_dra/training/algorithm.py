@@ -456,9 +456,6 @@ def _probe_team(config: Config, factory: EnvironmentFactory) -> PolicyMapping:
 
 
 def count_extra_processes(config: Config) -> int:
-    """Return the number of processes that training needs besides the main process.
-
-    For RLlib, the result is at least 1, because RLlib always needs Ray.
-    """
+    """Return the number of processes besides the main one; at least 1 for RLlib, which always needs Ray."""
     training = config.training
     return training.num_workers + (training.num_learners or 1) * (training.trainer == "rllib")

@@ -62,7 +62,6 @@ def check_training_setup(
     No files are written.
 
     Args:
-        config: the full configuration.
         team: when resuming, the checkpoint's mapping from agents to policies.
         gpu_elsewhere: whether training runs on a cluster. If so, this machine needs neither a GPU nor memory
             for the workers.

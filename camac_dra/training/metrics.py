@@ -369,18 +369,10 @@ def extremes(values: Row) -> Row:
 
 
 def breakdown_scalars(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
-    """Convert per-policy or per-agent metrics to TensorBoard scalars, by tag.
+    """Convert metrics by ``"policy"`` or ``"agent"`` to scalars with tags such as ``loss_by_policy/agent_3``.
 
-    ``kind`` is ``"policy"`` or ``"agent"``, and ``names`` lists the policies or agents. Each metric normally
-    gives one scalar per name, with a tag such as ``loss_by_policy/agent_3``.
-
-    If a metric has values for more than `MAX_BREAKDOWN_SIZE` names, it gives only four scalars:
-
-    - ``least`` and ``most``: the minimum and maximum value.
-    - ``least_of`` and ``most_of``: the zero-based indices in ``names`` at which those two values occur.
-
-    The indices help to find outliers. For example, if the loss of one policy diverges, ``most_of`` shows that
-    policy's index in every iteration.
+    A metric of more than `MAX_BREAKDOWN_SIZE` names gives only its extremes, ``least`` and ``most``, and
+    their indices in ``names``, ``least_of`` and ``most_of``, which help to find a diverging policy.
     """
     row: Row = {}
     for quantity, values in metrics.items():

@@ -275,7 +275,6 @@ class Trainer:
         """Train for ``num_episodes`` episodes, and return the per-episode metrics by name.
 
         Args:
-            num_episodes: the number of episodes to run in this call.
             length: the maximum number of steps in an episode.
             round_size: the number of episodes in a batch.
             total: the length of the hyperparameter schedules, in episodes.

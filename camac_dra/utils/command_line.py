@@ -94,10 +94,7 @@ SIZE = option("NAME", "Use one of the variants listed under 'sizes' in the confi
 
 
 def module_command(module: str, *arguments: object) -> str:
-    """Return a shell command that runs a module with the current Python interpreter.
-
-    The interpreter's path is relative if the interpreter is inside the current folder.
-    """
+    """Return a shell command that runs a module with the current Python interpreter."""
     python = Path(sys.executable)
     if (script := submitted_script()) is not None:  # the user's shell is in the home folder
         program = [script] if module == "camac_dra.run" else ["-m", module]
@@ -117,10 +114,7 @@ def make_parser(program: str, description: str, **options: Any) -> argparse.Argu
 def run_subcommand(
     commands: Mapping[str, Command], parser: argparse.ArgumentParser, argv: Sequence[str]
 ) -> int:
-    """Run the subcommand named in ``argv``, and return its exit code.
-
-    `run_command` handles any errors from parsing ``argv`` or running the subcommand.
-    """
+    """Run the subcommand named in ``argv`` under `run_command`, and return its exit code."""
     subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, command in commands.items():
         subparser = subparsers.add_parser(
@@ -210,9 +204,8 @@ def _print_error(message: str) -> None:
 def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
     """Return a replacement for an unencodable character, and the position at which encoding resumes.
 
-    Dashes and horizontal box-drawing characters become ``-``. Accented letters lose their accents. Other
-    letters become backslash escapes, so that distinct names stay distinct. Undecodable bytes in file names
-    are written unchanged.
+    Letters without an ASCII form become backslash escapes, so that distinct names stay distinct. Undecodable
+    bytes in file names are written unchanged.
     """
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]

@@ -244,8 +244,7 @@ def check_integer(
 ) -> Any:
     """Check that ``value`` is an integer no smaller than ``least``, and return it.
 
-    To accept None too, pass a phrase that explains its meaning as ``optional``. For example, with
-    ``optional="for no limit"``, the error message includes "or None for no limit".
+    To accept None too, pass a phrase that explains its meaning as ``optional``, such as "for no limit".
     """
     if isinstance(value, Integral) and not isinstance(value, bool) and int(value) >= least:
         return int(value)
@@ -258,11 +257,7 @@ def check_integer(
 def check_number(
     name: str, value: Any, error: type[Exception], *, least: float = -math.inf, of: str = "a number"
 ) -> float:
-    """Check that ``value`` is a number, is not NaN and is at least ``least``; return it as a float.
-
-    The argument ``of`` describes the expected value in the error message. For example,
-    ``of="a number of seconds"`` gives "timeout must be a number of seconds, got ...".
-    """
+    """Return ``value`` as a float if it is at least ``least``, and not NaN. ``of`` describes it in errors."""
     if isinstance(value, int | float) and not math.isnan(value) and value >= least:
         return float(value)
     rule = of if least == -math.inf else f"{of} of at least {least:g}"
@@ -298,11 +293,7 @@ def check_instance[T](name: str, value: Any, kind: type[T], error: type[Exceptio
 
 
 def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[Any]:
-    """Convert an iterable to a list; raise ``error`` if ``value`` is a string or is not iterable.
-
-    The argument ``of`` describes the expected items in the error message. For example, ``of="names"`` gives
-    "agents must be a list of names, got ...".
-    """
+    """Convert an iterable other than a string to a list, or raise ``error``, which calls the items ``of``."""
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
         return list(value)
     raise error(f"{name} must be a list of {of}, got {value!r}")

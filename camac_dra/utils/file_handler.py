@@ -180,11 +180,7 @@ def _arrays_bytes(arrays: Mapping[str, Any]) -> bytes:
 
 
 def json_bytes(value: Any) -> bytes:
-    """Encode plain data and arrays as indented JSON; NaN and infinities become null.
-
-    A list of plain values is written on one line. A mapping is written with one line per entry, with one
-    exception: in a list of mappings, a mapping that holds only scalars is written on a single line.
-    """
+    """Encode plain data and arrays as indented JSON; NaN and infinities become null."""
     return (_json(value, "\n") + "\n").encode()
 
 
@@ -320,11 +316,7 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
 
 
 def recover_directory(path: StrPath) -> None:
-    """Finish or undo an interrupted replacement of the folder ``path`` by `atomic_directory`.
-
-    `atomic_directory` keeps the old folder as a backup until the new one is in place. If ``path`` exists, any
-    leftover backup is deleted. If ``path`` is missing, the backup is renamed to ``path``.
-    """
+    """Finish or undo an interrupted replacement of the folder ``path`` by `atomic_directory`."""
     target = Path(os.path.abspath(path))
     old = target.with_name(f".{target.name}{REPLACED}")
     if target.exists():

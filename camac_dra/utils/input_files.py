@@ -9,11 +9,7 @@ import stat
 
 
 def checked_size(path: str | os.PathLike[str], max_bytes: int) -> int:
-    """Return the size of a regular file, in bytes.
-
-    Raises:
-        OSError: the file is missing, not a regular file, or larger than ``max_bytes``.
-    """
+    """Return the size in bytes of a regular file of at most ``max_bytes``, or raise `OSError`."""
     status = os.stat(path)
     if not stat.S_ISREG(status.st_mode):
         reason = "the path is a folder" if stat.S_ISDIR(status.st_mode) else "the path is not a regular file"
@@ -24,11 +20,7 @@ def checked_size(path: str | os.PathLike[str], max_bytes: int) -> int:
 
 
 def read_file(path: str | os.PathLike[str], max_bytes: int) -> bytes:
-    """Return the contents of a regular file.
-
-    Raises:
-        OSError: the file is missing, unreadable, not a regular file, or larger than ``max_bytes``.
-    """
+    """Return the contents of a regular file of at most ``max_bytes``, or raise `OSError`."""
     size = checked_size(path, max_bytes)
     with open(path, "rb") as file:
         return file.read(size)

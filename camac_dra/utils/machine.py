@@ -161,10 +161,7 @@ def _package_versions() -> dict[str, str]:
 
 @cache
 def package_commit() -> str | None:
-    """Return the git commit that this package's code comes from, or None if it is unknown.
-
-    For a git checkout, this is the current commit. For an installed package, it is the commit that was built.
-    """
+    """Return the git commit of this checkout, or of the installed build; None if it is unknown."""
     file = Path(__file__).resolve()
     if (commit := commit_of(file)) is not None:
         return commit
@@ -228,10 +225,7 @@ def _cpu_limit() -> float:
 
 
 def _memory_limit() -> float:
-    """Return the cgroup memory limit in bytes, or infinity if there is no limit.
-
-    With cgroups v1, the absence of a limit gives a value of about 2**63 instead of infinity.
-    """
+    """Return the cgroup memory limit in bytes. No limit gives infinity, or about 2**63 with cgroups v1."""
     limits = [_read_words(group / "memory.max") for group in _cgroup_folders("")]
     limits += [_read_words(group / "memory.limit_in_bytes") for group in _cgroup_folders("memory")]
     return min((int(limit[0]) for limit in limits if _is_limit(limit, 1)), default=math.inf)

@@ -89,10 +89,7 @@ class TolerantStream:
 
 @contextmanager
 def tolerant_output() -> Iterator[TolerantStream]:
-    """Keep failed writes to ``sys.stdout`` and ``sys.stderr`` from raising errors during the block.
-
-    Both streams are wrapped in a `TolerantStream`. The wrapper of ``sys.stdout`` is yielded.
-    """
+    """Make ``sys.stdout`` and ``sys.stderr`` a `TolerantStream` during the block, and yield the first."""
     with ExitStack() as stack:
         stdout = stack.enter_context(_tolerant("stdout"))
         stack.enter_context(_tolerant("stderr"))

@@ -234,10 +234,7 @@ class CommunicationCost:
     missed_messages: int = 0  # learned messages that were late or lost
 
     def __add__(self, other: CommunicationCost) -> CommunicationCost:
-        """Combine the costs of two exchanges that ran concurrently.
-
-        For ``rounds`` and ``residual``, the larger value is kept. All other fields are summed.
-        """
+        """Combine the costs of two exchanges that ran concurrently."""
         return CommunicationCost(
             max(self.rounds, other.rounds),
             self.messages + other.messages,

@@ -96,8 +96,6 @@ def agreement_among(
 
     Args:
         agents: the agents' indices, ascending. All other agents request nothing and send no messages.
-        coordination: the coordination settings. The protocol must not be `none`.
-        constraints: the capacity groups and fair shares.
         topology: the communication graph, or None if the protocol does not use it.
 
     Raises:
@@ -198,7 +196,6 @@ class Partners:
         can therefore always reach each other.
 
         Args:
-            party: the index of the reading party.
             round_number: the round, counted from 0.
             alive: the indices of the live parties in ascending order, including ``party``.
         """

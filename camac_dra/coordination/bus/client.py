@@ -332,9 +332,7 @@ class BusClient:
     def deliver(self, shard: int, download: Download) -> None:
         """Process the messages, acknowledgements and registration changes downloaded from a shard.
 
-        A gap in the messages' sequence numbers means that some messages were lost. In that case, this method
-        marks the connection to the shard as not ready. The transport must then reconnect (see
-        `begin_session`), so that the lost messages are resent.
+        After a gap in the sequence numbers, the transport must reconnect, so that lost messages are resent.
         """
         link = self.links[shard]
         with link.lock:
@@ -385,11 +383,9 @@ class BusClient:
             return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
-        """Finish connecting to a shard, so that uploads to the shard can start.
+        """Start uploads to a shard that has received the handshake from `begin_session`.
 
-        Call this method after the shard has received the handshake message that `begin_session` returned. The
-        shard may have lost earlier uploads. All unacknowledged messages and all published values that go
-        to this shard are therefore queued to be sent again.
+        The shard may have lost earlier uploads, so unacknowledged messages and published values are resent.
         """
         link = self.links[shard]
         with link.lock:

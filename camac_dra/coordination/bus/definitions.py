@@ -34,10 +34,7 @@ def has_usable_name(definition: Any, portable: bool) -> bool:
 
 
 def reduce_definition(definition: Any) -> tuple[Any, ...]:
-    """Return a ``__reduce__`` tuple that pickles a class or function by value.
-
-    The pickled bytes of a class are cached. A function is pickled again on every call.
-    """
+    """Return a ``__reduce__`` tuple that pickles a class (once) or a function (each time) by value."""
     if not isinstance(definition, type):
         pickled = _by_value(definition)  # the variables of a closure may have changed
     elif definition in _pickled_classes:

@@ -271,10 +271,7 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Write the first ``added`` batches and ``settled`` acknowledgements in one transaction.
-
-        Batches with the same sending process and the same recipient are merged into one row.
-        """
+        """Write the first ``added`` batches and ``settled`` acknowledgements in one transaction."""
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
             first, envelopes = runs.get((recipient, sender_session), (start, []))
@@ -315,10 +312,7 @@ def _open(path: Path) -> sqlite3.Connection:
 
 
 def _remove(path: Path) -> None:
-    """Delete a journal file that no longer holds any messages.
-
-    On Windows, the file is not deleted if another process has it open.
-    """
+    """Delete a journal file without messages, unless another process on Windows has it open."""
     with contextlib.suppress(FileNotFoundError, PermissionError):
         path.unlink()
 

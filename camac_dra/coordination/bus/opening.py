@@ -69,11 +69,7 @@ class BusSettings:
         return _start_shards(count, max(self.timeout, START_SECONDS))
 
     def join(self, handle: Any) -> Transport:
-        """Return a transport that connects to a bus that another process created.
-
-        The ``handle`` argument identifies the bus. It is the value that ``transport.handle()`` returns in a
-        process where the bus is already open.
-        """
+        """Return a transport that connects to another process's bus, given its ``transport.handle()``."""
         if self.backend == "local":
             raise BusClosedError(
                 "cannot connect to the local bus: it is closed or belongs to another process (the bus was "

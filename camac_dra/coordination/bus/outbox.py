@@ -69,10 +69,7 @@ def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
 
 
 def pack(envelopes: Sequence[RawEnvelope]) -> Block:
-    """Pickle a batch of (sender, payload) pairs into one block of bytes.
-
-    The bus's shards forward the block to the recipient without unpickling it.
-    """
+    """Pickle (sender, payload) pairs into one block of bytes, which shards forward without unpickling."""
     block = pickle.dumps(envelopes, 5)
     return block if len(block) < LARGE_BYTES else np.frombuffer(block, np.uint8)
 
@@ -299,10 +296,7 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether the total size of this process's queued messages is below `MAX_PROCESS_BYTES`.
-
-        Once that limit is reached, `send` accepts only messages of at most `LARGE_BYTES`.
-        """
+        """Return whether the total size of this process's queued messages is below `MAX_PROCESS_BYTES`."""
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:

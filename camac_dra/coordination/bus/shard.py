@@ -89,11 +89,7 @@ class Shard:
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Process the handshake with which a client connects or reconnects to this shard.
-
-        The shard discards the state of the client's previous connection. It then records which agents have
-        their inboxes in that client.
-        """
+        """Process a client's handshake, which replaces the state of its previous connection."""
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))

@@ -98,10 +98,7 @@ class TopicStore:
         return sum(map(len, self._senders.values()))
 
     def put(self, value: TopicValue) -> None:
-        """Store a published value, replacing the sender's previous value on the same topic.
-
-        The value is ignored if the same client published the stored one later.
-        """
+        """Store a sender's value on a topic, unless the same client published the stored one later."""
         topics = self._senders.setdefault(value.sender, OrderedDict())
         stored = topics.get(value.topic)
         if stored is not None and stored.client == value.client and stored.sequence > value.sequence:
@@ -154,10 +151,7 @@ class TopicStore:
 
 @dataclass(slots=True)
 class Hello:
-    """The handshake message that a client sends to a shard whenever it connects or reconnects.
-
-    After the handshake, the client resends its unacknowledged messages and its published values.
-    """
+    """The handshake message that a client sends to a shard whenever it connects or reconnects."""
 
     client: str
     session: int

@@ -52,10 +52,7 @@ class BackgroundLearner:
 
     @contextmanager
     def deciding(self) -> Iterator[None]:
-        """Pause training while the actor chooses its agents' actions inside the ``with`` block.
-
-        After the block, a training update starts if one is due and no other update is in progress.
-        """
+        """Pause training while the agents choose their actions in the block; then start any due update."""
         self._idle.clear()
         try:
             yield

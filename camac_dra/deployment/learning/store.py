@@ -200,10 +200,7 @@ class LearningStore:
         return metrics
 
     def save_if_due(self) -> None:
-        """Start a background save if the state has changed since the previous save.
-
-        Nothing happens if the previous save is still running or began less than `_SAVE_SECONDS` ago.
-        """
+        """Start a background save of a changed state, one at a time and at most every `_SAVE_SECONDS`."""
         idle = self._saving is None or self._saving.done()
         if self._unsaved and idle and time.monotonic() - self._saved_at >= _SAVE_SECONDS:
             self._unsaved = False

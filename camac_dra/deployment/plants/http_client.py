@@ -414,7 +414,6 @@ def _parse_url(url: str, label: str) -> SplitResult:
 
 
 def _url_host(url: SplitResult) -> str:
-    """Return the host name, in brackets if it is an IPv6 address."""
     host = str(url.hostname)
     return f"[{host}]" if ":" in host else host
 

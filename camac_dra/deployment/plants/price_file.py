@@ -105,7 +105,6 @@ class PriceFile:
 
 
 def _headings(path: Path) -> set[str]:
-    """Return a table's headings in lower case."""
     try:
         return {name.casefold() for name in read_cells(path).names}
     except TraceError:  # the first sheet of a workbook may be a cover

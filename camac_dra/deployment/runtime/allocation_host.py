@@ -75,10 +75,7 @@ class AgentHost(Host):
             )
 
     def _answer(self, inputs: DecisionInputs, started: float) -> AgentAnswer:
-        """Compute the resource requests of this process's agents for one step.
-
-        If the agents learn online, the answer also reports their learning progress.
-        """
+        """Compute the requests of this process's agents for one step, and report any learning progress."""
         if self._learner is None:
             return self._decide(inputs, started)
         progress = self._learner.collect()
@@ -117,7 +114,6 @@ class AgentHost(Host):
         return Links(self._senders[None, agents], present, np.array([step - inputs.episode_start]), lost)
 
     def _begin_episode(self) -> None:
-        """Reset the hidden state and the negotiated price."""
         super()._begin_episode()
         if self._negotiator is not None:
             self._negotiator.level = np.zeros_like(self._negotiator.level)

@@ -102,10 +102,7 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 
 
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, reads_price: bool) -> None:
-    """Make the plant read its prices from the user's price file, if there is one.
-
-    If there is none and the policy needs a price, check that the plant reports its own price.
-    """
+    """Make the plant read the user's price file, or else check that it reports any price that is needed."""
     if prices is not None:
         plant.set_price_source(prices.read, prices.schedule)
     elif reads_price and plant.env.config.dynamics.has_price_trace and not plant.reports_price:
@@ -197,11 +194,7 @@ def _format_error(error: Exception) -> str:
 
 
 def describe_plant(plant: object, path: str | None, interval: float, *, shadow: bool) -> str:
-    """Return a status message that describes how the deployment uses the plant.
-
-    For a real plant, the message gives the time between decisions and the time zone. In shadow mode, it adds
-    that nothing is written to the plant. For a simulated plant, it says that no real system is changed.
-    """
+    """Return a status message that describes how the deployment uses the plant."""
     if path is None:
         shadow_note = " in which every agent gets its fair share" if shadow else ""
         return (

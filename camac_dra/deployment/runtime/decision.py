@@ -64,10 +64,7 @@ class AgentAnswer:
 
 @dataclass(slots=True)
 class Decision:
-    """The requests of all agents in one step, and the communication cost of agreeing on them.
-
-    The decision also records the source of each request, such as the agent's own answer or a fallback.
-    """
+    """All agents' requests in one step, their sources, and the communication cost of agreeing on them."""
 
     requests: np.ndarray  # (N, R), finite, from 0 to each agent's maximum request
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason
@@ -110,11 +107,9 @@ def merge_answers(
     All requests are therefore scaled to fit if any agent fell back or the protocol did not converge.
 
     Args:
-        state: the plant's state.
         members: for each process, the indices (n,) of the agents that it hosts.
         answers: answers by process index.
         dead: indices of the dead processes.
-        groups: the plant's capacity groups.
         quorum: the fraction of the present agents that must answer, from 0 to 1.
         coordinate: a central coordinator, applied to all requests (N, R); None if there is none.
         prices: the number of price levels P, if the coordinator receives bids (N, P, R).

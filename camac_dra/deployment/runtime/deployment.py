@@ -252,11 +252,7 @@ class Deployment(DecisionLoop[Summary]):
         return check_instance("the plant's return value", result, kind, PlantError)
 
     def _decide(self, state: PlantState) -> Decision:
-        """Return the resource requests of all agents for one step, as a `Decision`.
-
-        A baseline policy computes the requests directly. Otherwise, every agent process that is not busy is
-        asked for its agents' requests, and the answers are merged.
-        """
+        """Return the resource requests of all agents for one step, as a `Decision`."""
         env = self.plant.env
         if self._baseline is not None:
             intended = self._baseline_requests(self._baseline, state)

@@ -306,8 +306,7 @@ class Fleet:
     def _collect(self, indices: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
         """Wait at most ``seconds`` for some processes to reply, and return their answers by process index.
 
-        ``indices`` selects the processes. An error raised by a call is counted in ``problems``. A process
-        that has died is replaced.
+        Errors are counted in ``problems``, and a process that has died is replaced.
         """
         calls = {self._processes[n].call: n for n in indices if self._processes[n].call is not None}
         if not calls:

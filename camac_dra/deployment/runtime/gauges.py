@@ -18,18 +18,12 @@ from camac_dra.utils.cluster.ray_internals import metrics_export_seconds
 
 
 def refresh_seconds() -> float:
-    """Return the seconds between gauge refreshes, which is half of Ray's metrics export period.
-
-    The export period is 10 s by default and is never shorter than 1 s.
-    """
+    """Return half of Ray's metrics export period in seconds, which is 10 by default and at least 1."""
     return max(metrics_export_seconds(), 1.0) / 2.0
 
 
 class Gauges:
-    """A set of Ray gauge metrics, each with one value per agent and resource.
-
-    Ray exports the gauges from the first call to `show` until `close` is called.
-    """
+    """Ray gauges with one value per agent and resource, exported from the first `show` until `close`."""
 
     def __init__(
         self, descriptions: Mapping[str, str], agents: Sequence[str], resources: Sequence[str]

@@ -111,10 +111,7 @@ class Shortfall:
 
 
 class Shortfalls:
-    """Accumulates each agent's unmet demand by cause.
-
-    If work has deadlines, only work that misses its deadline is treated as unmet demand.
-    """
+    """Accumulates each agent's unmet demand by cause."""
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
         self._agents = agents
@@ -161,11 +158,9 @@ class Shortfalls:
             self._attribute(record, late, late * (available >= _FULL * record.grants))
 
     def _attribute(self, record: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
-        """Split the unmet demand ``missed`` (N, R) by cause, and add each part to the total for its cause.
+        """Add the unmet demand ``missed`` (N, R) to the totals by cause.
 
-        ``denied`` (N, R) is the part of ``missed`` that was never granted. Its cause is exhausted capacity, a
-        request below the demand, or a fallback to the agent's fair share. The rest of ``missed`` was granted
-        but not delivered, so its cause is the plant.
+        ``denied`` (N, R) is the part that was never granted. The plant failed to deliver the rest.
         """
         sources = record.decision.sources
         scarce = _is_scarce(record, self._groups)
@@ -181,7 +176,6 @@ class Shortfalls:
             self._missed[self._explain_plant_shortfall(record)] += missed - denied
 
     def _explain_plant_shortfall(self, record: DecisionRecord) -> str:
-        """Return the reason why the plant delivered less than was granted."""
         if record.used is not None and (excess := record.used * _FULL - record.grants).max() > 0.0:
             shares = excess / np.maximum(record.used.sum(axis=0), 1e-12)
             return f"{self._agents[shares.max(axis=1).argmax()]} held more than its own grant"

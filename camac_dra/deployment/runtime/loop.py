@@ -289,7 +289,6 @@ class DecisionLoop[SummaryType](ABC):
             self._report(step, {**metrics, **runtime})
 
     def _write_log(self, rows: Iterable[Sequence[object]]) -> None:
-        """Append rows with the `log_columns` to the log, if there is one."""
         if self._folder is not None:
             with self._suppress_output_errors():
                 log_rows(self._folder / FILE, self.log_columns, rows)

@@ -22,10 +22,7 @@ _log = logging.getLogger(__name__)
 
 
 def count_problem(problems: Counter[str], problem: str) -> bool:
-    """Increment the count of the message ``problem`` in ``problems``; return whether the message is new.
-
-    Once ``problems`` holds 100 distinct messages, any further message is counted under the key ``others``.
-    """
+    """Count ``problem``, or ``others`` beyond 100 distinct messages; return whether the message is new."""
     new = problem not in problems and len(problems) < _MAX_DISTINCT_PROBLEMS
     problems[problem if new or problem in problems else "others"] += 1
     return new

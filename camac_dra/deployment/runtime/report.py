@@ -31,10 +31,7 @@ Findings = tuple[str, str, list[tuple[str, str]], list[PageSection]]
 
 @dataclass(frozen=True)
 class LearningResult:
-    """The result of online learning: how many updates were attempted and how many were accepted.
-
-    Updates are counted per agent: if three agents each update once, the count is 3.
-    """
+    """The numbers of attempted and accepted online learning updates, summed over the agents."""
 
     updates: int
     accepted: int
@@ -178,11 +175,7 @@ class Deployed:
         ]
 
     def _resource_section(self, name: str, index: int) -> PageSection:
-        """Return the report section for one resource, which shows each agent's grants and backlog.
-
-        In shadow mode, the agents' grants are only proposals and are not applied. The section then compares
-        these proposals with the allocation that the plant actually made.
-        """
+        """Return the report section for one resource, which shows each agent's grants and backlog."""
         summary = self.summary
         labels = ("Allocation of", "granted ●", "waiting ○")
         compared = summary.waiting

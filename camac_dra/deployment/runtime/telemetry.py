@@ -153,10 +153,7 @@ class Telemetry(RuntimeTelemetry):
         return {name: dict(zip(self._agents, column, strict=True)) for name, column in columns}
 
     def _by_name(self, prefix: str, grants: np.ndarray) -> dict[str, float]:
-        """Return the total amount granted of each resource, summed over the agents in ``grants`` (N, R).
-
-        Each key of the result is ``prefix`` followed by a resource name, such as ``granted/cpu``.
-        """
+        """Return each resource's total of ``grants`` (N, R), keyed by ``prefix`` and the resource's name."""
         totals = grants.sum(axis=0).tolist()
         return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
 
@@ -196,10 +193,7 @@ def summary_lines(summary: Summary) -> dict[str, str]:
 
 
 def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
-    """Return a line of text that says how much of an agent's demand was met, and why the rest was not.
-
-    The deployment summary shows such a line for each of the worst-served agents, under "Got least".
-    """
+    """Return a line of text that says how much of an agent's demand was met, and why the rest was not."""
     if shortfall.resource is None:
         result = f"{_format_share(shortfall.share)} of its demand served,"
     elif has_deadlines:
@@ -210,10 +204,7 @@ def _format_shortfall(shortfall: Shortfall, has_deadlines: bool) -> str:
 
 
 def _format_share(share: float) -> str:
-    """Format a share of work as a percentage.
-
-    The percentage is rounded down, so that it is below 100% if any work was late or unserved.
-    """
+    """Format a share of work as a percentage, rounded down so that any late work keeps it below 100%."""
     return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
 

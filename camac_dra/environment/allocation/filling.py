@@ -108,10 +108,7 @@ def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArra
 def _single_group_weighted_level(
     requests: FloatArray, capacity: FloatArray, weights: FloatArray
 ) -> FloatArray:
-    """Return the water level (B, 1, R) at which the grants just use up a single group's capacity.
-
-    The water level is the cap on grant / weight: each agent is granted min(request, weight * level).
-    """
+    """Return the water level (B, 1, R), the cap on grant / weight, that just uses up one group's capacity."""
     amounts = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     tiled_weights = np.broadcast_to(weights.transpose(0, 2, 1), amounts.shape)  # (B, R, N)
     by_level = np.argsort(amounts / tiled_weights, axis=2)  # (B, R, N)

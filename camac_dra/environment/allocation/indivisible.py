@@ -98,7 +98,6 @@ class Arbitration:
         return self._order(lambda agent: 0.0)
 
     def _order(self, rank: Callable[[int], float]) -> list[int]:
-        """Return the agents by ascending rank."""
         tickets = lottery(self.rng, self.weights.shape, self.weights).tolist()
         return sorted(self.claims, key=lambda agent: (rank(agent), tickets[agent]))
 

@@ -48,10 +48,7 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
 
 
 def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
-    """Return the demand (..., R) at a fractional price index, as returned by `clearing_level`.
-
-    The result is interpolated from the demand at each grid price (..., P, R).
-    """
+    """Return the demand (..., R) at a `clearing_level`, interpolated from that at each price (..., P, R)."""
     if demand.shape[-2] == 1 or not level.any():
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
@@ -157,11 +154,7 @@ def _class_price_levels(
 ) -> FloatArray:
     """Return the clearing price (B, C, R) for each class of agents, as a fractional index into ``prices``.
 
-    A class is a set of agents that belong to the same capacity groups. It pays the sum of those groups'
-    prices.
-
-    The groups' prices are found iteratively. Each group in turn finds its own clearing price while the prices
-    of the other groups stay fixed. This is coordinate descent on the dual of the allocation problem.
+    Each group in turn clears at the others' prices: coordinate descent on the dual of the allocation problem.
     """
     members = groups.members  # (K, C)
     price = np.zeros(available.shape)  # (B, K, R)
@@ -227,7 +220,6 @@ def clear_market(
     Args:
         demand: (B, N, P, R) each agent's demand at each of ``prices``, non-increasing.
         capacity: (B or 1, K, R).
-        groups: the capacity groups.
         prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
     """
     clearing = Clearing.of(groups)

@@ -17,10 +17,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True)
 class AgentClasses:
-    """A division of the agents into classes, so that each class can be planned as one queue.
-
-    The agents in a class are interchangeable: they have the same deadline, weight and constraints.
-    """
+    """Classes of agents with the same deadline, weight and constraints, each planned as one queue."""
 
     index: np.ndarray  # (N,) class of each agent
     members: np.ndarray  # (C, N) 0/1

@@ -25,10 +25,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class LeastSlack(Heuristic):
-    """A baseline policy that serves the work with the nearest deadline first, until capacity runs out.
-
-    All agents draw on one shared pool.
-    """
+    """A baseline that serves the work with the nearest deadline first, from one shared pool."""
 
     name = "least_slack"
     description = "one pool, urgent work first"

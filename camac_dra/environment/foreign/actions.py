@@ -55,10 +55,7 @@ def common_box(boxes: Sequence[spaces.Box]) -> spaces.Box | None:
 
 
 def float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
-    """Return the lower and upper bounds of a Box as float64 arrays (D,).
-
-    A missing bound is returned as minus or plus infinity, even if the Box has an integer dtype.
-    """
+    """Return a Box's bounds as float64 arrays (D,). Missing ones are infinite, even in an integer Box."""
     low = np.where(space.bounded_below, space.low.astype(np.float64), -np.inf)
     high = np.where(space.bounded_above, space.high.astype(np.float64), np.inf)
     return low.ravel(), high.ravel()
@@ -277,10 +274,7 @@ def _has_entries(space: Any, action: Any) -> bool:
 
 
 def _is_action(space: Any, numbers: np.ndarray) -> bool:
-    """Return whether ``numbers`` (D,) is an acceptable action for a leaf ``space``.
-
-    A continuous action outside the bounds is acceptable, because it can be clipped.
-    """
+    """Return whether ``numbers`` (D,) is an action of a leaf ``space``, or can be clipped to one."""
     if numbers.size != math.prod(space.shape):
         return False
     if isinstance(space, spaces.Box):

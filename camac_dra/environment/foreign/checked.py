@@ -366,10 +366,7 @@ class CheckedEnvironment:
     # Terminations and truncations
 
     def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
-        """Return the set of agents that terminated in this step, and the set of agents that were truncated.
-
-        An agent that is flagged as both counts only as terminated.
-        """
+        """Return the agents that terminated in this step, and those that were only truncated."""
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NO_AGENTS, _NO_AGENTS
@@ -564,10 +561,7 @@ def _unknown_key_error(label: str, key: Hashable, names: list[Hashable]) -> Conf
 
 
 def _check_mapping(label: str, part: Any) -> ByAgent:
-    """Check that ``part``, one element of the tuple from ``reset`` or ``step``, is a mapping, and return it.
-
-    ``label`` names the element. Empty "infos", such as None, become an empty dict.
-    """
+    """Return the element ``label`` of a result of ``reset`` or ``step`` as a mapping. Infos may be None."""
     if isinstance(part, Mapping):
         return part
     if label == "infos" and not isinstance(part, np.ndarray) and not part:

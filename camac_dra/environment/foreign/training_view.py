@@ -142,7 +142,6 @@ class TrainingView:
         return result
 
     def _current(self, observations: np.ndarray) -> np.ndarray:
-        """Convert the environment's current observations."""
         if self._hearing is None:
             return self._features(observations)
         self._links = self._hearing.links_in(self.env)

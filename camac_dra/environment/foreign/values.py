@@ -141,11 +141,7 @@ def _is_sequence(value: Any) -> bool:
 
 
 def get_observation_part(agent: Hashable, observation: Any, key: Any, path: str = "") -> Any:
-    """Return the entry ``key`` of a Dict or Tuple observation.
-
-    Raises:
-        ConfigurationError: the observation has no such entry.
-    """
+    """Return the entry ``key`` of a Dict or Tuple observation, or raise `ConfigurationError`."""
     try:
         return observation[key]
     except LookupError, TypeError, ValueError:

@@ -349,10 +349,7 @@ class GraphObserver:
 
 
 class FullObserver:
-    """Builds observations of an agent's own features, followed by the features of every agent in order.
-
-    Observations are padded with zeros.
-    """
+    """Builds zero-padded observations of an agent's own features, followed by every agent's in order."""
 
     def __init__(self, own: OwnRow, num_agents: int, min_size: int) -> None:
         """Set up observations that are padded to at least ``min_size`` features."""

@@ -43,11 +43,7 @@ RewardFn = Callable[[str, np.ndarray, np.ndarray], Any]
 
 
 def load_reward_fn(reward_fn: str | RewardFn | None) -> RewardFn | None:
-    """Return the user's reward function, importing it if it is given as a dotted path.
-
-    Raises:
-        ConfigurationError: the path does not lead to a callable.
-    """
+    """Return the user's reward function, imported if it is a dotted path, or raise `ConfigurationError`."""
     if not isinstance(reward_fn, str):
         return reward_fn
     return import_callable(reward_fn, "environment.reward_fn")

@@ -72,12 +72,8 @@ def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
 class RecedingHorizon(Heuristic):
     """A central planner that solves a linear programme in every step, and applies only the plan's first step.
 
-    The plan is based on:
-
-    - a demand forecast by time of day, fitted to the current episode (see `DailyCurve`);
-    - the current capacity and the current yield, which is the amount served per granted unit;
-    - a price forecast (see `tariff_or_persistence`);
-    - the departure times that the agents have announced.
+    It plans with `DailyCurve`, `tariff_or_persistence`, the current capacity and yield, and the announced
+    departures.
 
     The plan never extends past the end of the episode. Distant steps are merged into longer periods, so that
     40 steps become 9 periods. This is several times faster, and changes the result by less than 1 %. Each
@@ -131,11 +127,9 @@ class RecedingHorizon(Heuristic):
         self._starts = starts[: len(lengths)]
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
-        """Split the planning problem into independent subproblems, and yield a `Planner` for each.
+        """Yield a `Planner` for each independent subproblem, after the index of its first environment.
 
-        A subproblem covers some agents and resources in a consecutive range of environments. Each item is the
-        pair (index of the first environment in that range, planner). Together, the subproblems cover all
-        environments, agents and resources.
+        Together, the subproblems cover all environments, agents and resources.
         """
         config = env.config
         constraints = env.constraints

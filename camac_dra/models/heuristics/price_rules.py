@@ -170,11 +170,7 @@ class CheapHours(PriceRule):
         return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), serve_immediately])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the largest slack that work may have and still be served at the current price.
-
-        If the price is at most the threshold, all work is served. At a higher price, only urgent work is
-        served.
-        """
+        """Return the largest slack that work may have and still be served at the current price."""
         return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
 
 
@@ -219,8 +215,7 @@ class PriceRank(PriceRule):
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return the largest slack (steps left until the deadline) at which work is served now.
 
-        The current price is ranked among recent prices, and work is served if that rank is at most a limit.
-        The limit falls linearly as the slack grows, so work that can wait longer needs a lower price.
+        The limit on the price's rank falls linearly with the slack: work that can wait needs a lower price.
         """
         rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
         min_slack, relaxed, urgent = settings.T[..., None]  # (G or 1, 1) each

@@ -34,10 +34,7 @@ class Greedy(Heuristic):
 
 
 class FairShare(Heuristic):
-    """Each agent requests at most an equal share of the capacity, so requests are always feasible.
-
-    An agent that belongs to several capacity groups uses the smallest of its shares.
-    """
+    """Each agent requests at most its smallest equal share of a capacity, so requests are always feasible."""
 
     name = "fair_share"
     description = "requests at most an equal share of the capacity"

@@ -18,10 +18,7 @@ SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in t
 
 
 class MeanLayer(nn.Module):
-    """A GraphSAGE layer (Hamilton et al. 2017).
-
-    The layer adds a linear projection of a node to a linear projection of the mean of the node's neighbours.
-    """
+    """A GraphSAGE layer (Hamilton et al. 2017), which averages a node's neighbours."""
 
     def __init__(self, input_size: int, output_size: int, generator: torch.Generator | None) -> None:
         super().__init__()
@@ -36,10 +33,7 @@ class MeanLayer(nn.Module):
 
 
 class AttentionLayer(nn.Module):
-    """A GATv2 layer (Brody et al. 2022).
-
-    The layer adds a linear projection of a node to an attention-weighted sum over the node's neighbours.
-    """
+    """A GATv2 layer (Brody et al. 2022), which weights a node's neighbours by attention."""
 
     def __init__(
         self, input_size: int, output_size: int, generator: torch.Generator | None, num_heads: int

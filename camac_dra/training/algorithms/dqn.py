@@ -83,10 +83,9 @@ class QNetworks(ReplayNetworks[QNetwork]):
         return q.masked_fill(impossible, MASKED_LOGIT) if self.head.padded else q
 
     def credited(self, values: torch.Tensor) -> torch.Tensor:
-        """Convert one value per action component (rows, D, 1) to the shape that the TD targets have.
+        """Convert values by action component (rows, D, 1) to the TD targets' shape.
 
-        With factored credit, each of the D action components keeps its own value, giving (rows, D).
-        Otherwise, the values are averaged over the components, and the result is (rows,).
+        That is (rows, D) with factored credit, and otherwise their mean (rows,).
         """
         return values[..., 0] if self.head.by_component else values.mean((1, 2))
 
@@ -216,20 +215,12 @@ class EpsilonGreedyHead(CategoricalHead):
         return greedy_head
 
     def distribution(self, inputs: torch.Tensor) -> EpsilonGreedyDistribution:
-        """Return the epsilon-greedy action distribution for a batch of Q-values.
-
-        ``inputs`` holds the Q-values and has the shape (D * W, rows). D is the number of action components,
-        and W is the largest number of choices in a component.
-        """
+        """Return the epsilon-greedy distribution for Q-values (D * W, rows); see `QNetworks.by_component`."""
         return EpsilonGreedyDistribution(self, inputs)
 
 
 class EpsilonGreedyDistribution(CategoricalDistribution):
-    """An epsilon-greedy distribution over actions.
-
-    Each component of an action is chosen separately. With probability epsilon, the choice is uniformly
-    random. Otherwise, the choice with the highest Q-value is taken.
-    """
+    """An epsilon-greedy distribution that chooses each component of an action separately."""
 
     def __init__(self, head: EpsilonGreedyHead, inputs: torch.Tensor) -> None:
         super().__init__(head, inputs)

@@ -80,10 +80,7 @@ class Population(Actor):
 
 
 class Evolution(Learner[Population]):
-    """An evolution strategies learner, which trains a policy by comparing randomly perturbed copies of it.
-
-    Each update moves the policy's weights towards the copies that achieved the highest returns.
-    """
+    """Evolution strategies: moves a policy's weights towards the perturbed copies that earn the most."""
 
     sharing = "scores"
     whole_episodes = True

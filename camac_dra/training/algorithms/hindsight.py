@@ -24,10 +24,7 @@ from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 @dataclass(frozen=True)
 class ObservationHistory:
-    """Sequences of observations, together with the actual price in each step.
-
-    The features that describe an agent's queue of work are left out of the observations.
-    """
+    """Sequences of observations without the queue's features, and the actual price in each step."""
 
     columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
     prices: torch.Tensor  # (n, Q, T) tariff plus premium
@@ -58,9 +55,7 @@ class ObservationHistory:
     def settled(self, patience: int) -> torch.Tensor:
         """Return a mask (n, Q, T) of the steps whose newly arrived work has a computable cost.
 
-        Work may run in any of the ``patience`` steps between its arrival and its deadline. Its cost can be
-        computed only if the prices of all those steps are known. The mask is therefore true at step t if the
-        prices of steps t to ``t + patience - 1`` are known.
+        Work may run in any step from t to ``t + patience - 1``, so all of their prices must be known.
         """
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)

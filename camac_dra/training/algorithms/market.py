@@ -53,11 +53,7 @@ _DELTA = 1e-3  # finite-difference step, in queue units
 
 
 class Bidder(Actor):
-    """An actor with two copies of the bidding network: one that acts, and one that is trained.
-
-    The trained copy is ``learned``. The weights of the acting copy are a moving average of the trained
-    weights.
-    """
+    """An actor whose acting network is a moving average of the ``learned`` one, which is trained."""
 
     def __init__(self, actor: Actor) -> None:
         super().__init__(actor.head, actor.input_shape, actor.torso.requires_grad_(False), None)

@@ -190,7 +190,6 @@ class PPO(Learner[ActorCritic]):
     def _targets(
         self, policy: ActorCritic, agents: slice | np.ndarray, fragments: list[Fragment]
     ) -> list[Batch]:
-        """Return `compute_targets` of each fragment."""
         gamma = self.config.model.gamma
         gae_lambda = self.config.training.gae_lambda
         scaler = self._team_scaler() if policy.centralized_critic else None
@@ -472,10 +471,7 @@ def _scaled_inputs(
     agents: slice | np.ndarray,
     team_scaler: ObservationScaler | None,
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return the scaled observations (T, B, n, ...) and the centralised critic's input (T, B, n, N * F).
-
-    The second result is None for a local critic.
-    """
+    """Return the scaled observations (T, B, n, ...) and any centralised critic's input (T, B, n, N * F)."""
     raw = as_tensor(observations, policy.device)
     if not policy.centralized_critic:
         raw = raw[:, :, agents]

@@ -136,9 +136,7 @@ def evaluate_sequentially(
 
 @contextmanager
 def held_out_data(core: VectorEnvironment) -> Iterator[None]:
-    """Make a vector environment use its evaluation data for the duration of a ``with`` block.
-
-    The evaluation data consists of the days or recorded traces that are held out from training.
+    """Make a vector environment use the days or traces that are held out from training, during the block.
 
     Raises:
         ConfigurationError: there are such data, but ``core`` has a customised part.

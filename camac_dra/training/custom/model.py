@@ -130,10 +130,7 @@ def sync_config(config: Config, env: Environment) -> Config:
 
 
 def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
-    """Return a `DQNAgent`'s non-default learning rate as a setting, or else an empty dict.
-
-    If ``requested`` overrides that rate, warn and return an empty dict too.
-    """
+    """Return a `DQNAgent`'s non-default learning rate as a setting; warn if ``requested`` overrides it."""
     default: float = ModelConfig().learning_rate
     rate = getattr(model, "learning_rate", default)
     if rate == default or not isinstance(model, DQNAgent):

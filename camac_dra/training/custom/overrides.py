@@ -113,11 +113,7 @@ def check_unused_changes(env: Environment) -> None:
 
 
 def changes_outputs(model: BaseModel) -> bool:
-    """Return whether user code makes a model's outputs differ from those of its built-in layers.
-
-    An example is a subclass whose ``forward`` adds a bonus to the outputs. Only a `DQNAgent` or
-    `PolicyNetwork` has built-in layers, so the result is False for any other model.
-    """
+    """Return whether user code makes a model's outputs differ from those of its built-in layers."""
     base = _built_in_base(model)
     if base is None:
         return False

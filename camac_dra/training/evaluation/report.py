@@ -30,9 +30,6 @@ def build_comparison_page(
     """Build the HTML report page that compares a policy with its baselines.
 
     Args:
-        config: the configuration used for the comparison.
-        policy: the evaluated policy.
-        comparison: the results of all policies on the same episodes.
         title: name of the run.
         scores: the points of the learning curve, as (training episodes so far, validation score) pairs.
         again: commands that reproduce the report.

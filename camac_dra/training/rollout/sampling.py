@@ -311,11 +311,7 @@ class EnvRunner:
         self._generator.manual_seed(action_seed)
 
     def reset_episodes(self, env_steps: int) -> None:
-        """Start new episodes with fresh random seeds.
-
-        The seeds depend on ``env_steps``, the progress of the run so far. The new episodes therefore differ
-        from earlier ones.
-        """
+        """Start new episodes, whose seeds depend on ``env_steps`` so that they differ from earlier ones."""
         self._draw_seeds(env_steps)
         skip_played_instances(self.env, env_steps)
         self._episodes.begin(self.env_seed)

@@ -95,11 +95,7 @@ class WorkerPool:
             raise ConfigurationError(f"training.num_workers: none of {count} workers started: {reason}")
 
     def _check_pings(self) -> dict[int, str]:
-        """Handle the results of the pings, and return the reason for each failure by worker index.
-
-        A worker that answered is available from now on. A worker whose ping failed is either replaced (see
-        `_should_replace`) or pinged again. A worker that stays stuck in a call is replaced too.
-        """
+        """Handle the results of the pings, and return the reason for each failure by worker index."""
         if not self._pings:
             return {}
         ready, unanswered = ray.wait(list(self._pings), num_returns=len(self._pings), timeout=0)

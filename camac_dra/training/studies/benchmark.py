@@ -424,10 +424,7 @@ class ProgressCallback(Callback):
         self._finished = 0
 
     def __getstate__(self) -> dict[str, Any]:
-        """Return an empty state.
-
-        Tune pickles callbacks so that it can restore an experiment, but benchmarks never use that feature.
-        """
+        """Return no state. Tune pickles callbacks to restore an experiment, which benchmarks never do."""
         return {}
 
     def on_trial_complete(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:

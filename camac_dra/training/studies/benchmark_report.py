@@ -315,11 +315,9 @@ def _curve_rows(run: Run) -> Iterator[dict[str, Any]]:
 
 
 def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
-    """Return each algorithm's scores on the scenarios that all algorithms ran on.
+    """Return each algorithm's scores (seeds, scenarios) on the scenarios that all algorithms ran on.
 
-    The scores of an algorithm form a matrix with one row per seed and one column per scenario. A seed gets a
-    row only if its runs have finished in all of these scenarios. If that leaves any algorithm without a row,
-    the result is an empty dict.
+    Only seeds that finished all of them count. If an algorithm has none, the result is empty.
     """
     by_algorithm = {
         name: _group_by("scenario", group) for name, group in _group_by("algorithm", trained).items()

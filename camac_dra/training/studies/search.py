@@ -326,11 +326,7 @@ def domains(space: Space) -> dict[str, Any]:
 
 
 def num_grid_points(space: Space) -> int:
-    """Return the number of value combinations of the settings that ``space`` marks as ``grid``.
-
-    For example, two such settings with 2 and 3 values give 6. The total number of trials in a search is this
-    number times the requested number of samples.
-    """
+    """Return the number of combinations of the ``grid`` settings, each of which is one trial per sample."""
     return math.prod(len(domain["grid"]) for domain in space.values() if "grid" in domain)
 
 

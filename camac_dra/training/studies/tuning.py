@@ -28,10 +28,7 @@ def num_extra_processes(configs: Iterable[Config]) -> int:
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:
-    """Call ``tuner.fit()`` and return its results.
-
-    If the user presses Ctrl-C, Tune returns normally instead of raising `KeyboardInterrupt`.
-    """
+    """Return the results of ``tuner.fit()``, which returns normally after Ctrl-C."""
     with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()
 

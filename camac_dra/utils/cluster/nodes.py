@@ -83,10 +83,7 @@ def _describe_differences(probe: ray.ObjectRef, node: str) -> list[str]:
 
 
 def _make_version_probe() -> Callable[[], dict[str, str]]:
-    """Return a function that reports a node's Python and package versions.
-
-    The function is pickled by value, so nodes can run it without importing this package.
-    """
+    """Return a function that reports a node's versions, pickled by value to run without this package."""
     names = (*PACKAGES, "camac-dra")
 
     def versions() -> dict[str, str]:
@@ -217,11 +214,7 @@ def can_autoscale() -> bool:
 
 
 def wait_for_training_resources(training: TrainingConfig) -> None:
-    """Wait until the cluster has the minimum resources that a training run needs.
-
-    A run can start once there is room for its learners and for ``min_workers`` worker processes. See
-    `wait_for_resources` for the timeout.
-    """
+    """Wait, as `wait_for_resources` does, for room for a run's learners and ``min_workers`` workers."""
     core = {"CPU": 1.0}
     gpu = {"GPU": training.num_gpus}
     workers = min(training.num_workers, training.min_workers or 1)

@@ -181,11 +181,7 @@ def _check_address(address: str) -> None:
 
 
 def resources_of(config: Config) -> PlacementGroupFactory:
-    """Return the cluster resources that a run needs.
-
-    The driver, each worker and each learner process take one core each. Each learner process also takes
-    ``training.num_gpus`` GPUs. If there are no learner processes, the driver takes that many GPUs.
-    """
+    """Return the cluster resources that a run needs."""
     from ray.tune import PlacementGroupFactory
 
     training = config.training

@@ -64,10 +64,7 @@ class ResourceEstimate:
     seconds: float = 0.0
 
     def excess(self, check_memory: bool = True) -> float:
-        """Return the larger of two ratios: estimated memory to its limit, and estimated time to its limit.
-
-        A result above 1 means that at least one limit is exceeded. Memory counts only with ``check_memory``.
-        """
+        """Return the larger of the ratios of time and, with ``check_memory``, of memory to their limits."""
         memory = memory_bytes() if check_memory else None
         return max(
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
@@ -76,11 +73,7 @@ class ResourceEstimate:
     def check_requirements(
         self, cause: str, to_lower: Sequence[str] = (), *, check_memory: bool = True
     ) -> None:
-        """Raise ``ConfigurationError`` if the estimate exceeds the memory limit or the time limit.
-
-        The error message starts with ``cause``, which names the setting or argument that is to blame. The
-        message also advises the user to lower the settings named in ``to_lower``.
-        """
+        """Raise ``ConfigurationError`` if the estimate exceeds the memory limit or the time limit."""
         if self.excess(check_memory) > 1.0:
             memory = memory_bytes() if check_memory else None
             memory_limit = (
@@ -186,7 +179,6 @@ def estimate_training(
     If ``environment.factory`` is set, `sizes_of` imports and calls the factory, which must be trusted code.
 
     Args:
-        config: the whole configuration.
         sizes: a function that takes the configuration and returns two numbers: the environments per sampling
             process, and the steps per rollout fragment. The default is `sampled`.
         features: the learner's `Learner.stored_features`.
@@ -285,10 +277,7 @@ def sampled(config: Config) -> tuple[int, int]:
 
 
 def envs_per_worker(config: Config, default_total: int) -> int:
-    """Return ``training.num_envs`` if it is set, and otherwise one worker's share of all environments.
-
-    ``default_total`` is the number of all environments if ``training.total_envs`` is not set.
-    """
+    """Return ``training.num_envs``, or one worker's share of ``training.total_envs`` or ``default_total``."""
     training = config.training
     if training.num_envs is not None:
         return training.num_envs
@@ -320,10 +309,9 @@ def _row_bytes(problem: ProblemSizes) -> int:
 
 
 def _learning_bytes(config: Config, problem: ProblemSizes, fragments: int, rows: int) -> float:
-    """Estimate the memory in bytes that the learner needs to hold and process one iteration's samples.
+    """Estimate the bytes that the learner needs for one iteration's samples, including its copies of them.
 
-    The estimate includes the copies of the samples that are made during learning. ``fragments`` is the size
-    in bytes of the learner's rollout fragments. ``rows`` is the number of agent steps in them.
+    ``fragments`` is their size in bytes, and ``rows`` their number of agent steps.
     """
     joint = (
         problem.value_bytes * problem.agents * problem.own if config.training.critic == "centralized" else 0

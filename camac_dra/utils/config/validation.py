@@ -181,10 +181,7 @@ def _copy_argument(value: Any) -> Any:
 
 
 def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:
-    """Return one error that lists every validation problem, along with the path of the setting concerned.
-
-    A problem with an empty path applies to the whole configuration.
-    """
+    """Return one error that lists every validation problem, along with the path of the setting concerned."""
     origin = origin or Origin()
     lines = [
         (f"{path}: " if path else "") + message + origin.place_of(path) for path, message in problems.items()

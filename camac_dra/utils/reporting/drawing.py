@@ -133,12 +133,7 @@ def _draw_bands(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
 
 
 def draw_network(axes: Axes, topology: Any) -> None:
-    """Draw a `Topology` as a graph of agents and weighted edges.
-
-    Edges with larger weights are drawn longer, up to twice the base length. Edges are colored by weight. In a
-    graph with few edges, each edge is also labelled with its weight. In a very large graph, only a sample of
-    the edges is drawn.
-    """
+    """Draw a `Topology`, with heavier edges longer. Of a very large graph, only some edges are drawn."""
     size = len(topology.agents)
     positions = _compute_layout(topology)
     area = np.prod(axes.figure.bbox.size) / axes.figure.dpi**2  # square inches

@@ -296,10 +296,7 @@ def make_result_table(
     caption: str | None = None,
     commands: Sequence[str] = (),
 ) -> Table:
-    """Build a human-readable table, highlighting the row whose first cell equals ``highlight``.
-
-    Columns with a digit in their first row are treated as numeric and right-aligned.
-    """
+    """Build a human-readable table, highlighting the row whose first cell equals ``highlight``."""
     table = ResultTable(
         title=title, caption=caption and escape(caption), box=SIMPLE_HEAD, padding=(0, 1, 0, 0)
     )

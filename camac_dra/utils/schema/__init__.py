@@ -333,7 +333,6 @@ class Config(Section):
         return f"{shown(self.value_at(path))} has no effect with {with_value}"
 
     def _apply_protocol_defaults(self) -> None:
-        """Fill in the defaults that depend on the coordination protocol."""
         if self.model.type == "market":
             if self.coordination.protocol == "none":  # a protocol must find the clearing price
                 self._set("coordination.protocol", "centralized")
@@ -383,7 +382,6 @@ class Config(Section):
             self._set("model.by_resource", True)
 
     def _sync_aliases(self, pairs: Sequence[tuple[str, str]]) -> None:
-        """Copy values between settings and their aliases."""
         for name, other in pairs:
             if not self._is_default(name) and (self._is_default(other) or other in self._derived_paths()):
                 self._set(other, self.value_at(name))

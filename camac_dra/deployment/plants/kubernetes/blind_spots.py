@@ -50,10 +50,7 @@ class BlindSpot(Enum):
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield a `BlindSpot` for each feature of a pod or pod template that quotas handle poorly.
-
-    Missing resource requests are not checked here; `missing_request_spots` checks them.
-    """
+    """Yield each `BlindSpot` of a pod or pod template, except those of `missing_request_spots`."""
     spec = pod["spec"]
     if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED
@@ -71,9 +68,6 @@ def missing_request_spots(
     spec: Object, required: Collection[str], defaults: Mapping[str, str]
 ) -> Iterator[BlindSpot]:
     """Yield a `BlindSpot` if quotas would mishandle a new pod because its ``spec`` omits resource requests.
-
-    The result is ``INCOMPLETE`` if the quotas would refuse the pod. It is ``UNLIMITED`` if they would admit
-    the pod but not limit its usage. If neither applies, nothing is yielded.
 
     Args:
         required: the resources that the managed quota requires every container to request.

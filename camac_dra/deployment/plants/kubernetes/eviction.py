@@ -16,10 +16,7 @@ MAX_EVICTIONS = 5  # per namespace and minute: more would suggest that the plant
 
 
 class Evictor:
-    """Evicts pods through the Eviction API.
-
-    There are two safeguards. Only recently created pods may be evicted, and evictions are rate-limited.
-    """
+    """Evicts recently created pods through the Eviction API, at a limited rate."""
 
     def __init__(self, api: Api, enabled: bool) -> None:
         """Create the evictor without contacting the cluster. It evicts pods only if ``enabled`` is true."""

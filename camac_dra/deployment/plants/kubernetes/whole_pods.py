@@ -115,8 +115,7 @@ class _Ledger:
     def distribute_headroom(self, rows: list[int], turn: int) -> None:
         """Give each namespace enough spare quota (headroom) to start another pod as large as its largest pod.
 
-        Namespaces with neither running pods nor room for waiting pods are served first. Afterwards, one
-        namespace gets extra headroom. The counter ``turn`` selects that namespace in rotation.
+        Idle namespaces come first. The one that ``turn`` selects in rotation then gets extra headroom.
         """
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)

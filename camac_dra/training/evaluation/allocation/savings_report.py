@@ -113,10 +113,7 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
 
 
 def _price_and_use_section(savings: Savings, problem: EnvironmentConfig) -> PageSection:
-    """Return a report section that plots the price and usage of the costliest resource.
-
-    The plot covers a stretch of time from the middle of the first episode.
-    """
+    """Return a plot of the costliest resource's price and usage in the middle of the first episode."""
     row = savings.subject
     baseline = savings.at_once
     resource = int(np.abs(baseline.ledger.price * baseline.ledger.use).sum(axis=0).argmax())

@@ -110,11 +110,7 @@ def format_date(time: str, *, year: bool = True) -> str:
 
 
 def full_name(row: Saving) -> str:
-    """Return a policy's display name in the form ``label (name)``.
-
-    The label is meant for readers, while the name identifies the policy in commands and JSON. If the two are
-    equal, only the name is returned.
-    """
+    """Return a policy's ``label (name)``, or the name if they are equal. Commands and JSON use the name."""
     return row.name if row.label == row.name else f"{row.label} ({row.name})"
 
 
@@ -163,10 +159,7 @@ def is_agents(row: Saving) -> bool:
 
 
 def cost_change(row: Saving) -> str:
-    """Return a phrase that compares a policy's cost with the cost of running all work immediately.
-
-    An example is ``14.0 % less CO2``. If no percentage can be computed, the phrase gives the amount.
-    """
+    """Compare a policy's cost with that of running all work at once, as in ``14.0 % less CO2``."""
     quantity = row.ledger.unit.subject
     if math.isnan(row.less):
         amount = _amount(abs(row.saved), max(abs(row.saved), abs(row.cost)))

@@ -254,7 +254,6 @@ class AllocationTask(Task):
         return planned
 
     def _plan_without_messages(self, policy: RequestPolicy) -> Planned[EvaluationResult] | None:
-        """Plan the evaluation of talking agents with all their messages dropped."""
         from camac_dra.training.evaluation.without_messages import WithoutMessages
 
         if (unheard := WithoutMessages.of(policy)) is None:

@@ -23,10 +23,7 @@ from camac_dra.utils.schema import Config
 
 @dataclass(frozen=True)
 class BaselineResults:
-    """The results of the heuristics and the optimum, for comparison with a policy.
-
-    Instances can be pickled.
-    """
+    """The picklable results of the heuristics and the optimum, for comparison with a policy."""
 
     results: list[EvaluationResult]
     reference: Reference

@@ -158,10 +158,7 @@ class PageSection:
 
     @property
     def is_wide(self) -> bool:
-        """Whether the section's table or Gantt chart needs the full page width.
-
-        The section's paragraphs are then placed above it instead of beside it.
-        """
+        """Whether the section's table or Gantt chart needs the full page width, below the paragraphs."""
         return self.gantt is not None or (
             self.table is not None and self.curves is None and len(self.table.headings) >= _MIN_WIDE_COLUMNS
         )
@@ -224,7 +221,6 @@ def make_agent_table(
     Only the first `MAX_ROWS` rows are kept.
 
     Args:
-        caption: the table caption.
         names: the N row names.
         columns: (N,) values, keyed by column heading.
         plotted: the headings of the two columns to plot: the baseline, then the main result.
