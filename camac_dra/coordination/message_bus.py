@@ -527,7 +527,7 @@ class MessageBus(OpenBus):
             for sender, topic in check_rows("keys:", keys, ("sender", "topic"), BusArgumentError)
         ]
         check_integer("at_least:", at_least, 0, BusArgumentError, optional="for any version")
-        seconds = check_seconds("timeout", timeout)
+        seconds = check_seconds(timeout)
         self._client.check_open()
         local_topics = self._client.topics
         remote_slots = [

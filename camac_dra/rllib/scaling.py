@@ -218,7 +218,8 @@ def _get_actors(module: MultiRLModule) -> dict[str, Any]:
     `CapabilityError` if no policy was built with `network_spec`.
     """
     networks = {name: network.unwrapped() for name, network in module.items()}
-    actors = {name: network.actor for name, network in networks.items() if _has_actor(network)}
+    found = {name: getattr(network, "actor", None) for name, network in networks.items()}
+    actors = {name: actor for name, actor in found.items() if isinstance(actor, Actor)}
     if not actors:
         first = next(iter(networks.values()))
         raise CapabilityError(
@@ -226,10 +227,6 @@ def _get_actors(module: MultiRLModule) -> dict[str, Any]:
             f"{type(first).__name__}"
         )
     return {name: actor for name, actor in actors.items() if actor.observation_scaler is not None}
-
-
-def _has_actor(network: Any) -> bool:
-    return isinstance(getattr(network, "actor", None), Actor)
 
 
 def _pop_moments(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:

@@ -269,7 +269,7 @@ class OpenBus:
         return _rejoin, (type(self), self._identity, self._settings, self._transport.handle(), journal)
 
     def _resolve_timeout(self, timeout: float | None) -> float:
-        return self._default_timeout if timeout is None else check_seconds("timeout", timeout)
+        return self._default_timeout if timeout is None else check_seconds(timeout)
 
 
 def _rejoin(
@@ -284,9 +284,9 @@ def _rejoin(
         return bus
 
 
-def check_seconds(name: str, value: float) -> float:
+def check_seconds(value: float) -> float:
     """Validate a non-negative timeout, and cap it at the longest wait that the system supports."""
-    return min(check_number(f"{name}:", value, BusArgumentError, least=0.0, of="seconds"), MAX_WAIT_SECONDS)
+    return min(check_number("timeout:", value, BusArgumentError, least=0.0, of="seconds"), MAX_WAIT_SECONDS)
 
 
 def _disable_after_fork() -> None:

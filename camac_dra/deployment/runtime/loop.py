@@ -125,7 +125,8 @@ class DecisionLoop[SummaryType](ABC):
         specs = []
         if policy is not None or agent is not None:
             count = len(agents)
-            processes = _count_processes(count, options.agents_per_actor)
+            per_actor = options.agents_per_actor
+            processes = min(count, usable_cores()) if per_actor is None else math.ceil(count / per_actor)
             say(f"Starting {count} agent{'s' * (count > 1)} in {processes} process{'es' * (processes > 1)}")
             self._members = np.array_split(np.arange(count), processes)
             # Each process uses the mailbox of its first agent.
@@ -310,7 +311,3 @@ class DecisionLoop[SummaryType](ABC):
             yield
         except OutputError as error:
             self._note_problem(str(error))
-
-
-def _count_processes(agents: int, per_actor: int | None) -> int:
-    return min(agents, usable_cores()) if per_actor is None else math.ceil(agents / per_actor)

@@ -93,7 +93,7 @@ class Bookkeeper:
         dynamics = self._dynamics
         mean_price = price.mean(axis=0)
         per_unit = 1.0 / dynamics.constraints.unit  # (R,)
-        deadline = _longest_deadline(dynamics)
+        deadline = 1 if dynamics.patience is None else int(dynamics.patience.max())
         postponed = np.diff(backlog, axis=0, prepend=0.0)
         charges = mean_price * postponed + late_prices(price, dynamics.patience) * lost  # (T, E, R)
         postponed_value = np.diff(backlog_value, axis=0, prepend=0.0)
@@ -140,10 +140,6 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
             price, {"grants": grants, "values": objective.values(price, grants, outcome), **amounts}
         )
     return bookkeeper.ledger()
-
-
-def _longest_deadline(dynamics: Queues) -> int:
-    return 1 if dynamics.patience is None else int(dynamics.patience.max())
 
 
 def _local_times(dynamics: Queues, steps: int) -> tuple[str, ...]:
