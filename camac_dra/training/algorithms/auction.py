@@ -130,11 +130,7 @@ class Auction(PPO):
         return {**batch, "won": torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)}
 
     def prepare_batch(self, name: str, batch: Batch, reward_unit: float) -> Batch:
-        """Return a training batch that has one winning bid and one losing bid from each auction.
-
-        A row of the batch is one agent's data from one step. `_sample_pairs` chooses which loser to include.
-        The batch also has some extra rows, drawn at random from all of the policy's experience.
-        """
+        """Return a training batch of each auction's winning bid, one losing bid, and some random rows."""
         batch = super().prepare_batch(name, batch, reward_unit)
         if not self.count_rows(batch):  # other replicas have rows
             return batch

@@ -136,9 +136,7 @@ class WorkerPool:
     def _should_replace(self, index: int, error: RayError) -> bool:
         """Return whether to replace the worker ``index``, whose ping failed with ``error``.
 
-        A dead worker is replaced. A worker that is only unreachable is replaced after
-        ``UNREACHABLE_TIMEOUT`` seconds, provided that a core is free. Waiting for Ray to declare it dead
-        would take much longer.
+        An unreachable one gets ``UNREACHABLE_TIMEOUT`` seconds; Ray takes much longer to declare it dead.
         """
         if self._started[index] and time.monotonic() - self._started[index] < RESTART_INTERVAL:
             return False

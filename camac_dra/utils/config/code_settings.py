@@ -113,10 +113,7 @@ def _is_supplied(path: str, value: Any, overrides: Mapping[str, Any]) -> bool:
 def find_code_settings(config: Config) -> dict[str, Any]:
     """Return the names and values of the settings that may cause code to be imported.
 
-    A setting listed in `CODE_SETTINGS` is included if its value contains a dot, as in
-    ``package.module.Class``, or is a Gymnasium id. Such a setting may have a companion that holds its
-    options: ``model.type`` has ``model.options``, for example. The companion is included too if it contains a
-    non-empty string.
+    These are the `CODE_SETTINGS` that hold a dotted path or a Gymnasium id, and any options that hold text.
     """
     settings = {}
     for path, companions in CODE_SETTINGS.items():
