@@ -69,6 +69,13 @@ def work(orders):
         ("Job,Machine,Cycle time,Qty,Cavities\nA,a,1,8,4", "Cavities", 2, 8),
         ("Job,Machine,Unit time,Qty,Base qty\nA,a,60,100,50", "Base qty", 120, 6000),
         ("Job,Machine,Minutes per 100,Qty,Base qty\nA,a,60,100,\nA,b,1,100,50", "Base qty", 62, 61),
+        ("Job,Machine,Time,Cancelled\nA,a,1,yes\nB,b,2,no", "Cancelled", 2, 3),
+        ("Job,Machine,Time,OpComplete\nA,a,1,TRUE\nB,b,2,FALSE", "OpComplete", 2, 3),
+        ("Job,Machine,Time,Status,System status\nA,a,1,Open,REL CNF\nB,b,2,Open,REL", "System status", 2, 3),
+        ("Job,Machine,Hours,EstSetHours\nA,a,2,1", "EstSetHours", 2, 3),
+        ("Job,Machine,Time,Stk\nA,a,2,500", "Stk", 2, 1000),
+        ("Job,Op,Machine,Time,Part description\nA,1,saw,2,Leg\nA,1,paint,3,Leg\nA,2,c,1,Leg", "Op", 3, 6),
+        ("Job,Op,Machine,Unit time,Qty\nA,1,Mill 1,2,60\nA,1,Mill 2,2,40", "Op", 120, 200),
         ("Job,Machine,Time,Zustand\nA,a,1,fertig\nA,b,2,offen", "Zustand", 2, 3),
         ("Job,Machine,Time,Status\nA,a,1,Done\nA,b,2,In progress", "In progress", 2, 3),
         ("order,step,machine,time,line\nA,1,welder,480,1\nA,1,sewing,45,2", "step", 480, 525),
@@ -119,6 +126,10 @@ def test_one_refusal_lists_every_doubt():
         ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "'Ship by' may be the due date.*with --now"),
         ("Job,Machine,Time,Fällig\nA,a,1,12.03.2027", "--columns due='Fällig'"),
         ("Job,Machine,Time,Material available\nA,a,1,3/12/27", "--columns release='Material available'"),
+        ("Job,Machine,Time,Start after\nA,a,1,5", "may be the earliest start"),
+        ("Job,Machine,Time,Needs\n1,a,1,\n2,a,1,1", "'Needs' has '1'"),
+        ("Job,Machine,Time,Op status,Order status\nA,a,1,Open,On hold", "'Order status' suggests"),
+        ("Job,Machine,Time\nA,Saw #01,1\nB,saw-1,1", "'Saw #01', 'saw-1' may be one machine"),
         ("Job,Machine,Time,Not before\nA,a,1,5", "may be the earliest start"),
         ("Job,Machine,Time,Oven positions\nA,a,1,3", "--columns places='Oven positions'"),
         ("Job,Machine,Time,Capacity\nA,a,6,7\nB,a,6,7", "'Capacity' may be the number of orders"),
@@ -191,7 +202,8 @@ def test_a_stored_run_keeps_the_reading_of_its_release(text, plain, route):
 
 def test_only_case_and_spaces_within_an_instance_merge_names():
     rows = ["1,A,CNC-1", "1,A,CNC1", "1,A,cnc 1", "1,A,1 11", "1,A,11 1", "2,a,Cnc1"]
-    one, other = read("instance,order,machine,time\n" + "\n".join(f"{row},1" for row in rows)).shops
+    text = "instance,order,machine,time\n" + "\n".join(f"{row},1" for row in rows)
+    one, other = read(text, ["machine=machine"]).shops
     assert (one.machines, other.machines) == (("1 11", "11 1", "CNC-1", "CNC1"), ("Cnc1",))
 
 
@@ -264,6 +276,9 @@ def test_finished_rows_and_spellings_change_nothing_else(seed):
         "Job,Op,Machine,Time\nA,10,Mill 1,3\nA,10,Mill 2,4\nB,10,saw,3",
         "Job,Op,Machine,Time\n1,1,M1,3\n1,1,M2,4\n1,2,M2,2\n1,2,M3,5\n2,1,M1,3\n2,1,M3,3",
         "Job,Op,Machine,Time,Predecessor\nA,10,a,1,\nA,20,b,1,10\n10,10,a,1,",
+        "Job,Op,Machine,Time,Predecessor,Status\nA,1,a,1,,Done\nA,2,b,1,1,Firm\nA,3,b,1,A-2,",
+        "Job,Machine,Time,Sales amount,Setup sheet,Min thickness,Print date,Drawing\nA,a,1,9,9,9,1/2/24,Done",
+        "Job,Machine,Time,Unit,Setup,Setup unit\nA,a,1,MIN,15,MIN",
         "Job,Machine,Time,Description\nA,a,1,Rough\nA,b,1,Finished",
         "Job,Machine,Time,Part,Order date,State,Finished good,Capacity kg\nA,a,1,100-200-30,1/2/24,TX,F1,90",
         "Job,Machine,Duration\nA,a,1:30\n,b,0:20\n,c,0:00\nB,a,2:00",

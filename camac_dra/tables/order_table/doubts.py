@@ -4,6 +4,7 @@ Shapes: O rows, with one machine each.
 """
 
 import re
+from itertools import repeat
 
 import numpy as np
 import pandas as pd
@@ -18,8 +19,11 @@ from camac_dra.utils.schema.base import shown
 _AMOUNT = r"[0-9.,: ]*[1-9]"  # the beginning of a number or a duration above 0
 _DATE = r"[0-9]{1,4}[-/. ][A-Za-z0-9]{1,9}[-/. ][0-9]{2,4}|[A-Za-z]{3} [0-9]{1,2}, [0-9]{4}"
 _MOMENT = (
-    r"(?i)due|deadline|release|earliest|before|arriv|ready|availab|(ship|deliver|promis).*(day|week|hour)"
+    r"(?i)due|deadline|release|earliest|latest|before|after|arriv|ready|availab"
+    r"|(ship|deliver|promis).*(day|week|hour)"
 )
+# Punctuation, except between digits as in 1-11, and zeros that do not change a number
+_DECORATION = r"\.0$|(?<!\d)[-_.#\s]|[-_.#\s](?!\d)|(?<![\d.])0+(?=\d)"
 _ANY_MACHINE = ("", "m", "mc", "machine", "r", "resource", "wc")  # stems that name no kind of machine
 _MAX_RATIO = 4.0  # of the times of alternatives that are alike
 _MAX_ZERO_SHARE = 0.25  # of the rows; some steps, such as sign-offs, take no time
@@ -49,20 +53,24 @@ def doubt_unused_columns(table: OrderTable) -> None:
         readings = {rivals[0]: "to read it" + ", with --now DATE" * (needs_now and not table.options.now)}
         if not table.options.supports(role):
             question, readings = f"{question}, which this scenario lacks (for that, {USE_ORDER_BOOK})", {}
-        table.require_choice(role, question, readings | {table.headings.get(role, ""): "to ignore it"})
+        table.require_choice(role, question, readings | table.without(role, rivals[0]))
 
 
-def doubt_predecessors(table: OrderTable, rows: pd.DataFrame) -> None:
-    """Doubt the columns that tie a row to anything but the earlier steps of its own order."""
+def doubt_predecessors(table: OrderTable, rows: pd.DataFrame, finished: pd.DataFrame) -> None:
+    """Doubt the columns that tie a row to anything but its order's earlier or ``finished`` steps."""
     order = rows["order"]
     declared = table.rival_cells("predecessors")
     for heading, column in table.rival_cells("predecessors", "due", UNKNOWN).items():
         cells = column.reset_index(drop=True)
         is_tied = ~cells.str.fullmatch(r"(?i)|0|none")
         if heading in declared:
-            ranks = dict(
-                zip(zip(order, rows.get("step", rows["rank"]), strict=True), rows["rank"], strict=True)
-            )
+            steps = zip(order, rows.get("step", table.cells.get("step", ())), rows["rank"], strict=False)
+            done = zip(finished["order"], finished.get("step", ()), repeat(-np.inf))
+            ranks = {
+                (name, f"{prefix}{step}"): rank
+                for name, step, rank in (*done, *steps)
+                for prefix in ("", f"{name}-", f"{name}/")
+            }
             other = np.array([ranks.get(key, np.nan) for key in zip(order, cells, strict=True)])
             is_tied &= ~(other > rows["rank"] if "succ" in heading.lower() else other < rows["rank"])
         else:  # a column that names only other orders
@@ -75,6 +83,16 @@ def doubt_predecessors(table: OrderTable, rows: pd.DataFrame) -> None:
             )
             remedy = "Make the dependent work one order"
             table.doubt_cells("predecessors", question, {"": "to ignore it"}, is_tied, remedy)
+
+
+def doubt_similar_machines(table: OrderTable, rows: pd.DataFrame) -> None:
+    """Doubt an instance's machines whose names differ only in punctuation or zeros, as "Saw #01" does."""
+    names = rows[["instance", "machine"]].drop_duplicates()
+    keys = names.assign(machine=[re.sub(_DECORATION, "", name.casefold()) for name in names["machine"]])
+    if (is_twin := keys.duplicated() & (keys["machine"] != "")).any():
+        twins = listed(names["machine"][(keys == keys[is_twin].iloc[0]).all(axis=1)].tolist())
+        readings = {table.headings["machine"]: "if they differ"}
+        table.doubt_cells("machine", f"{twins} may be one machine", readings, remedy="Use one spelling")
 
 
 def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray) -> None:
@@ -90,6 +108,8 @@ def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray)
     readings = {"": "to plan every row, from top to bottom", step: "to plan one of them, as alternatives"}
     question = f"rows with the same {shown(step)} may be separate operations"
     is_clear = pd.Series(step == "step", rows.index)  # the documented format
+    order = [rows["instance"], rows["order"]]
+    has_route = operation.groupby(order).transform("nunique") > 1
     for heading, column in table.rival_cells("step", UNKNOWN).items():
         cells = column.mask(column == "").reset_index(drop=True)
         differs = is_merged & (cells.groupby(operation).transform("nunique") > 1)
@@ -98,12 +118,15 @@ def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray)
             table.doubt_cells("step", f"{question}, as {shown(heading)} differs ({names})", readings, differs)
             return
         if re.search(DESCRIPTION, heading):
-            is_clear |= cells.notna().groupby(operation).transform("all")
+            is_of_order = (cells.groupby(order).transform("nunique") == 1) & has_route
+            is_clear |= cells.notna().groupby(operation).transform("all") & ~is_of_order
     if not is_clear.all():
         stems = rows["machine"].map(stem).str.lower().str.strip(" _-#")
         is_common = 3 * operation[is_merged].nunique() > max(operation.nunique(), 3)
         is_alike = stems.groupby(operation).transform("nunique") == 1
         is_clear |= is_alike & (is_common | ~stems.isin(_ANY_MACHINE))
+    if "quantity" in table:  # a lot may be split between machines
+        is_clear &= pd.Series(table.numbers_or_nan("quantity")).groupby(operation).transform("nunique") <= 1
     has_peer = _has_similar_time(rows["time"], operation).groupby(rows["machine"]).transform("any")
     if (is_doubtful := is_merged & ~(is_clear & has_peer)).any():
         machines = listed(rows["machine"][operation == operation[is_doubtful].iloc[0]].tolist())
@@ -152,9 +175,10 @@ def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bo
     if role == "unit":
         units = {seconds_in(cell) for cell in cells.unique() if cell.casefold() != "m"}
         is_stated = "setup" in table and "setup" in heading.casefold() and unit_in(table.headings["setup"])
-        return not is_stated and bool(units - {None, unit_in(time)})
+        is_same = "unit" in table and (cells == table.cells["unit"]).all()
+        return not (is_stated or is_same) and bool(units - {None, unit_in(time)})
     if (role == "quantity" and is_total(time)) or (
-        role == "time" and is_total(heading) and "quantity" in table
+        role == "time" and is_total(heading) and ("quantity" in table or table.is_named("quantity"))
     ):
         return False
     used = table.cells[role] if role in table else "" if role == "setup" else "1"

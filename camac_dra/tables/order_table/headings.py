@@ -79,17 +79,21 @@ ROLES = tuple(_USUAL)
 # Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
 _SUGGESTIONS = (
     ("predecessors", r"pred\w*ssors?|preds?|successors?|preced\w+|depend\w+|prerequisites?|vorgänger|parent"),
-    ("predecessors", r"^(after|follows|requires|waits? for|blocked by|prev\w* (op\w*|step|order|job))"),
+    (
+        "predecessors",
+        r"^(after|follows|requires|needs$|waits? for|blocked by|prev\w* (op\w*|step|order|job))",
+    ),
     ("base_quantity", r"base (quantity|qty)|basismenge|cavit\w+|(pieces|pcs|parts) per (cycle|shot|run)"),
     ("", r"done|completed?(?! by)|scrap\w*|reject\w*|created|stamp|zone|lead|(order|entry) date|operators?"),
     ("", r"capacity (in )?(h|hrs?|hours|min|kg|t|l)"),
+    ("", r"sales amount|amount (eur|usd)|thickness|set ?up sheet|parts list|updated|(print|invoice) date"),
     ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
     ("places", r"(number|num|no) (of )?machines|machine (count|qty|quantity)"),
-    ("quantity", r"qty|quantit\w+|\w*menge|anzahl"),
+    ("quantity", r"qty|quantit\w+|\w*menge|anzahl|stk|losgr\w+|cantidad|^(ordered|cycles)$"),
     ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
     ("places", r"capacit\w+|places|slots|positions|racks|parallel|max load"),
-    ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*"),
-    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before"),
+    ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*|set (time|hours|hrs)|prep|prepar\w+|tear ?down"),
+    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before|material date"),
     ("due", r"ends?|finish\w*|dates?|due|deadline"),
     ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
     ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
@@ -176,7 +180,9 @@ def unit_in(heading: str) -> float | None:
 
 def is_per_piece(heading: str) -> bool:
     """Return whether a time's heading is like "Minutes per piece" or "Cycle time"."""
-    return pieces_in(heading) > 1 or any(re.fullmatch(f"{_PIECE}|cycle", word) for word in _words(heading))
+    return pieces_in(heading) > 1 or any(
+        re.fullmatch(f"{_PIECE}|cycle|stückzeit", word) for word in _words(heading)
+    )
 
 
 def pieces_in(heading: str) -> int:

@@ -12,33 +12,43 @@ from camac_dra.tables.order_table.state import NOT_RUNNING, YES, running_marks
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.utils.schema.base import shown
 
-_DONE = r"done|completed?|finished|closed|cancell?ed|shipped|fertig|erledigt|100 ?%"
+_DONE = (
+    r"done|completed?|finished|closed|cancell?ed|deleted|shipped|fertig|erledigt|abgeschlossen|100 ?%"
+    r"|(\w+ )*(cnf|teco)( \w+)*"
+)
 _OPEN = (
     rf"{NOT_RUNNING}|0 ?%|open(ed)?|new|created|planned|scheduled|released|ready|waiting|pending|queued"
-    r"|not started|to ?do|late|on time|offen|geplant|freigegeben"
+    r"|not started|to ?do|late|on time|offen|geplant|freigegeben|rel|firm( planned)?|waiting for another \w+"
 )
-_BEGUN = rf"{_DONE}|in[ _]pro(gress|cess)|started|running|wip"
+_BEGUN = rf"{_DONE}|in[ _]pro(gress|cess)|started|running|wip|on hold"
+_QUESTION = rf"(?i)(is|op|operation)?[ _]?({_DONE})\??"  # a heading under which yes means done
 _SIGN = (
     r"(?i)progress|started|finished( at| on)?$|complete(?! ?by)|\bdone\b|produced|running$|actual.?(end|fin)"
+    r"|^on.?hold"
 )
 
 
-def drop_finished(table: OrderTable) -> None:
-    """Remove the rows whose ``status`` is done. A history, which is finished work, keeps them."""
-    if table.options.history:
-        return
-    if "status" in table:
-        _apply_status(table)
+def drop_finished(table: OrderTable) -> pd.DataFrame:
+    """Remove the rows whose ``status`` is done, and return them. A history of past work keeps them."""
+    before = table.cells
+    if not table.options.history:
+        if "status" in table:
+            _apply_status(table)
+        _doubt_other_columns(table)
+    return before.drop(table.cells.index)
+
+
+def _doubt_other_columns(table: OrderTable) -> None:
     for heading, column in table.rival_cells().items():
-        cells, is_sign = column.str.lower(), re.search(_SIGN, heading)
+        cells, is_sign = column.str.lower(), re.search(_SIGN, heading) or re.fullmatch(_QUESTION, heading)
         is_description = re.search(DESCRIPTION, heading) and not (is_sign or "stat" in heading.lower())
-        if is_description or re.search("(?i)material|pay", heading):
+        if is_description or re.search("(?i)material|pay|drawing", heading):
             continue
         has_progress = ~cells.str.fullmatch(_OPEN) if is_sign else cells.str.fullmatch(_BEGUN)
         if (has_progress := has_progress & ~running_marks(table)).any():
-            question = f"{shown(heading)} suggests that work has been done"
-            readings = {table.headings.get("status", ""): "to ignore it"}
-            if "status" not in table and table.options.supports("status") and _is_done(cells, heading).any():
+            question = f"{shown(heading)} suggests that work has been done, or is on hold"
+            readings = table.without("status", heading)
+            if table.options.supports("status") and _is_done(cells, heading).any():
                 readings[heading] = "to leave out finished rows"
             table.doubt_cells("status", question, readings, has_progress, "Give only the time that is left")
 
@@ -80,5 +90,4 @@ def _apply_status(table: OrderTable) -> None:
 
 def _is_done(cells: pd.Series, heading: str) -> pd.Series:
     """Return a mask (J,) of the lower-case cells that say so. Under a heading such as "Done", yes does."""
-    is_question = re.fullmatch(rf"(?i)(is.?)?({_DONE})\??", heading)
-    return cells.str.fullmatch(f"{_DONE}|{YES}" if is_question else _DONE)
+    return cells.str.fullmatch(f"{_DONE}|{YES}" if re.fullmatch(_QUESTION, heading) else _DONE)

@@ -61,7 +61,7 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     continue_orders(table)
     table.merge_spellings("order")
     table.merge_spellings("family")
-    drop_finished(table)
+    finished = drop_finished(table)
     doubts.doubt_unused_columns(table)
     source = expand_lists(table)
     table.merge_spellings("machine")
@@ -91,9 +91,10 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     if "best_known" in table:
         rows["best_known"] = _best_known(table, rows["instance"])
     rows = add_machine_state(table, rows, machines, unavailable_until)
-    doubts.doubt_predecessors(table, rows)
+    doubts.doubt_predecessors(table, rows, finished)
     doubts.doubt_merged_rows(table, rows, source)
     if table.options.limited and not table.options.live:
+        doubts.doubt_similar_machines(table, rows)
         doubts.doubt_missing_work(table, rows, running)
     if "places" in table:
         rows = seat_running(rows.assign(places=read_places(table, rows)), running)

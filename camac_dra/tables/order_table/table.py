@@ -115,6 +115,10 @@ class OrderTable(Trace):
         readings = {name + marks[name] * (name == self.headings.get(role)): readings[name] for name in marks}
         self.require_choice(role, question, readings, rows, remedy)
 
+    def without(self, role: str, rival: str) -> dict[str, str]:
+        """Return the reading in which the column ``rival`` does not get ``role``."""
+        return {self.headings.get(role, ""): f"to ignore {shown(rival)}"}
+
     @contextmanager
     def guessing(self, role: str) -> Iterator[None]:
         """Turn a `TraceError` into a doubt, unless ``--columns`` names the role or the shop is running."""
