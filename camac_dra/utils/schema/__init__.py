@@ -175,7 +175,8 @@ class Config(Section):
             A dict that maps the dotted path of each setting that was reset to the reason it has no effect.
         """
         ignored = dict[str, str]()
-        derived = self._derived_paths()
+        defaults = {f"environment.{key}": value for key, value in self.environment.derived_defaults().items()}
+        derived = self._derived_paths() | {path for path in defaults if self.value_at(path) == defaults[path]}
         built_in = self.environment.factory is None
         self._set_rllib_model_type()
         self._choose_bidding()
