@@ -19,7 +19,7 @@ from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.customisation import Fixed
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -122,6 +122,12 @@ class Dynamics(ABC):
                 f"{', '.join(SHARED_METRICS)}, got {self.shared_metrics!r}. Figures with other names "
                 "are always shown"
             )
+        for setting, names in (
+            ("agent_names", problem.agent_names),
+            ("resource_limits", problem.resource_ids),
+        ):
+            if twins := find_case_duplicates(names or ()):
+                warn_once(f"environment.{setting}: {twins[0]!r} and {twins[1]!r} differ only in case")
         self.problem = problem
         self.constraints = constraints
         self.num_envs = num_envs
@@ -354,19 +360,12 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
 def fit_to_data(problem: EnvironmentConfig) -> EnvironmentConfig:
     """Return ``problem`` with the `Dynamics.data_sizes` and the inherited defaults of its scenario.
 
-    An episode length that was not set is extended to hold the data.
-
     Raises:
         ConfigurationError: another setting contradicts these sizes.
         TraceError: the scenario's data are malformed.
     """
     scenario = dynamics_class(problem)
-    problem = _resized(problem.with_defaults_of(scenario), scenario.data_sizes(problem))
-    if "max_episode_length" in problem.model_fields_set:
-        return problem
-    room = scenario.room_for_data([problem]).get("max_episode_length", 0)
-    steps = max(room, scenario.steps_needed(problem))
-    return _resized(problem, {"max_episode_length": steps} if steps > problem.max_episode_length else {})
+    return _resized(problem.with_defaults_of(scenario), scenario.data_sizes(problem))
 
 
 def _resized(problem: EnvironmentConfig, sizes: dict[str, Any]) -> EnvironmentConfig:

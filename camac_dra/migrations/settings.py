@@ -161,6 +161,12 @@ def pin_reading_version(settings: dict[str, Any], version: int) -> None:
         options.setdefault(name, version)
 
 
+def earlier_replay_defaults(*, has_patience: bool, has_protocol: bool, has_bids: bool) -> dict[str, Any]:
+    """Return the ``environment`` defaults that a replayed trace had up to 0.5.0, and has no longer."""
+    defaults = {"contention": 1.0, "backlog_limit": None if has_patience else 8.0}
+    return defaults if has_protocol and not has_bids else defaults | {"max_multiple": 3.0}
+
+
 def _keep_old_defaults(settings: dict[str, Any]) -> None:
     """Adjust a configuration saved by commit 05a069e so that its values keep their original meaning.
 

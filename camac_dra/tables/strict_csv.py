@@ -52,16 +52,18 @@ class Trace:
         optional: Sequence[str] = (),
         *,
         file: TextFile | None = None,
+        is_new: bool = False,
     ) -> None:
         """Open a trace file, check its header and count its rows.
 
         ``path`` is any file that `TextFile` can open, or ``builtin:NAME`` for data bundled with the package.
-        Pass ``file`` if it is already open.
+        Pass ``file`` if it is already open. ``is_new`` says that no stored run depends on it; see `doubt`.
 
         Raises:
             TraceError: the file is unreadable or empty, or a required column is missing or duplicated.
         """
         self._path = path
+        self._is_new = is_new
         self._file = file or TextFile(Path(resolve_path(path)), MAX_BYTES)
         self._part: pd.DataFrame | None = None  # the cells, if they are a single chunk
         self._header = self._find_header(required)
@@ -90,11 +92,19 @@ class Trace:
 
         If the mask ``rows`` (J,) is given, the warning includes the line number of the first marked row.
         """
-        place = self._path
-        if rows is not None:
-            lines = np.concatenate([cells.index for cells in self._read_chunks([0])])
-            place += f", line {lines[np.argmax(rows)]}"
-        warn_once(f"{place}: {message}")
+        warn_once(f"{self._place(rows)}: {message}")
+
+    def doubt(self, message: str, rows: Any = None) -> None:
+        """Raise `TraceError` if the file is new. Otherwise `warn`, since a stored run keeps its reading."""
+        if self._is_new:
+            raise TraceError(f"{self._place(rows)}: {message}")
+        self.warn(message, rows)
+
+    def _place(self, rows: Any) -> str:
+        if rows is None:
+            return self._path
+        lines = np.concatenate([cells.index for cells in self._read_chunks([0])])
+        return f"{self._path}, line {lines[np.argmax(rows)]}"
 
     def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
         """Raise ``TraceError`` for the first row that is marked in ``wrong`` (J,), if any row is marked.
@@ -126,10 +136,11 @@ class Trace:
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
 
     def identifiers(self, column: str) -> pd.CategoricalIndex:
-        """Return a column of names as `text` does, but refuse names that differ only in case."""
+        """Return a column of names as `text` does, but `doubt` names that differ only in case."""
         names = self.text(column)
         if twins := find_case_duplicates(names.unique()):
-            self.refuse(names == twins[1], column, f"must not differ only in case from {twins[0]!r}")
+            problem = f"{column} has {twins[0]!r} and {twins[1]!r}, which would count as different names"
+            self.doubt(f"{problem}. Spell them alike, or rename one.", names == twins[1])
         return names
 
     def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
@@ -223,16 +234,17 @@ class Trace:
         requested = {folded(name) for name in (*required, *optional)}
         doubts = []
         for index, heading in enumerate(map(folded, self._header.names)):
-            alike = [name for name in missing if name[:1] == heading[:1]]  # "account" is no "count"
+            # Neither "account" nor "country" is a misspelt "count", but "counts" is.
+            alike = [one for one in missing if re.match(rf"(?!{one}(?!s$)[a-z]){one[0]}", heading)]
             column = f"column {index + 1}, {self._header.names[index]!r},"
             if heading in requested and heading in map(folded, self._header.names[:index]):
-                doubts.append(f"{column} has the same name as another. Remove one")
+                doubts.append(f"{column} has the same name as another. Remove one.")
             elif heading not in requested and (
                 near := difflib.get_close_matches(heading, alike, 1, _SIMILAR)
             ):
-                doubts.append(f"{column} would be ignored. Call it {near[0]!r}, or remove it")
+                doubts.append(f"{column} would be ignored. Remove it, unless you mean {near[0]!r}.")
         if doubts:
-            raise TraceError("\n".join(f"{self._path}: {doubt}" for doubt in doubts))
+            self.doubt(" Also, ".join(doubts))
 
     def _scan_rows(self) -> list[decimals.Clues]:
         """Count the rows, store the first row or the only chunk, and return clues to decimal separators."""

@@ -39,6 +39,7 @@ class Table:
     cut_amounts: Sequence[str] = ()  # columns that were emptied, since sacct cut their cells short
     runtime: Column | None = None  # in seconds, if the format defines it
     doubts: list[str] = field(default_factory=list)  # see `doubt`
+    guesses: list[str] = field(default_factory=list)  # doubts about prices that a stored run overlooks
     losses: dict[str, float] = field(default_factory=dict)  # by fault: the share of the demand that it cost
 
     @classmethod

@@ -33,7 +33,6 @@ def problem(folder: Path, **settings: Any) -> dict[str, Any]:
     sessions = {
         "sessions": str(folder / "sessions.csv"),
         "price": str(folder / "prices.csv"),
-        "price_scale": 1.0,
         "slot_minutes": 60.0,
         "order": "sequential",
         "plan": {"stay": 1.0, "worth": 10.0},

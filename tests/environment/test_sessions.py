@@ -386,7 +386,6 @@ def priced_dynamics(
     tmp_path: Path, sessions: str, rows: list[str], header: str, **settings: Any
 ) -> SessionsDynamics:
     """Return dynamics with prices from these rows."""
-    settings = {"price_scale": 1.0} | settings
     return dynamics_of(problem(sessions, price=write(tmp_path / "prices.csv", rows, header), **settings))
 
 
@@ -440,9 +439,7 @@ def test_shuffle_prices_draws_prices_from_other_days(
     prices = write(tmp_path / "prices.csv", half_hours, FORECASTS)
     pair_counts = set()
     for shuffle in (False, True):
-        env = VectorEnvironment(
-            problem(sessions, price=prices, price_scale=1.0, shuffle_prices=shuffle), num_envs=16, seed=0
-        )
+        env = VectorEnvironment(problem(sessions, price=prices, shuffle_prices=shuffle), num_envs=16, seed=0)
         env.reset()
         assert env.dynamics.days.tolist() == [0, 1] * 8
         # A day begins two half hours after the first row, the next one 48 later.
@@ -485,6 +482,7 @@ def test_prices_must_cover_every_simulated_day(tmp_path: Path, sessions: str, ha
 @pytest.mark.parametrize(
     ("row", "message"),
     [
+        ("2019-07-01T06:00Z,1,1,1", "conflicting prices for the same timestamp"),
         ("2019-07-01T06:30Z,nan,1,1", "no price in 'price', such as line 3"),
         ("yesterday,1,1,1", "no time in 'time', such as line 3"),
     ],

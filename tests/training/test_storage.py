@@ -75,6 +75,19 @@ def test_replay_with_the_limits_that_were_defaults_is_found_and_keeps_them(train
     assert "backlog_limit: 8.0" in (run / "config.yaml").read_text()
 
 
+def test_a_run_with_todays_limits_is_preferred_to_one_with_the_earlier_limits(tmp_path):
+    (tmp_path / "trace.csv").write_text("timestamp,agent_id,resource_type,amount\n")
+    problem = {"dynamics": {"kind": "replay", "replay": {"demand": str(tmp_path / "trace.csv")}}}
+
+    def folder(**limits):
+        with stored(build_config({"environment": problem | limits}), str(tmp_path)) as run:
+            (path := tmp_path / run.config.training.name).mkdir(exist_ok=True)
+            (path / "config.yaml").write_text(json.dumps({"environment": limits}))
+            return path
+
+    assert folder() != folder(contention=1.0, backlog_limit=8.0, max_multiple=3.0) != folder()
+
+
 @pytest.mark.slow
 def test_run_without_agent_ids_resumes_under_a_command_that_does_not_mention_them(train):
     game = [

@@ -14,7 +14,7 @@ from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.deployment.plants.price_loader import PriceLoader
 from camac_dra.tables.io.files import read_cells
 from camac_dra.tables.prices.options import PriceOptions
-from camac_dra.tables.prices.reading import read_prices
+from camac_dra.tables.prices.reading import guess_prices, read_prices
 from camac_dra.tables.prices.series import PriceSeries, PriceTable
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -97,7 +97,7 @@ class PriceFile:
             return read(plain)
         stored = replay.price_table.model_dump(exclude={"forecast"} if is_plain else None, exclude_none=True)
         try:
-            return read(replace(plain, **stored))
+            return guess_prices(replace(plain, **stored), self._problem.resource_ids, self._training.timezone)
         except TraceError:
             if not is_plain:
                 raise  # guessing could pick another column or node

@@ -57,13 +57,12 @@ from camac_dra.environment.scenarios.cloud_workload import (
 )
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import BUILTIN, Count, File, NonNegative, Positive, Probability, Section
+from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
 MAX_SUPPLY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
 _SHIPPED_PODS = "builtin:cloud/pods.csv"  # statistics, not recorded pods
-_SHIPPED_NUM_HOSTS = 32
 _MARGIN = 5.0  # standard deviations by which an episode is longer than its mean number of pods
 _SHIPPED_MARGIN = 2.0  # the shipped lengths trade the last pods of a rare episode for speed
 
@@ -129,14 +128,10 @@ class Cloud(Dynamics):
         return {"pods": path}, None
 
     @classmethod
-    def room_for_data(cls, problems: Sequence[EnvironmentConfig]) -> dict[str, Any]:
-        """Return the number of the user's hosts, unless another number than the shipped one was chosen."""
-        problem = problems[0]
+    def check_data(cls, problem: EnvironmentConfig) -> None:
+        """Refuse doubtful files of hosts and pods."""
         options = cls.options_of(problem)
-        is_chosen = "num_agents" in problem.model_fields_set and problem.num_agents != _SHIPPED_NUM_HOSTS
-        if is_chosen or problem.agent_names or options.hosts.startswith(BUILTIN):
-            return {}
-        return {"num_agents": len(_read_workload(options).hosts)}
+        Workload.read(options.hosts, options.pods, is_new=True)
 
     @classmethod
     def steps_needed(cls, problem: EnvironmentConfig) -> int:

@@ -35,13 +35,13 @@ class Workload:
     stay: np.ndarray | None  # (J,) lifetimes, measured in arrivals; None if the file has no times
 
     @classmethod
-    def read(cls, hosts: str, pods: str) -> Workload:
-        """Read the host file and the pod file.
+    def read(cls, hosts: str, pods: str, *, is_new: bool = False) -> Workload:
+        """Read the host file and the pod file. For ``is_new``, see `Trace.doubt`.
 
         Raises:
             TraceError: a column is missing, or a value is invalid. The message names the file and line.
         """
-        trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"])
+        trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"], is_new=is_new)
         model = trace.identifiers("model")
         names = list(model.categories)
         cpu = _read_integers(trace, "cpu_milli")
@@ -49,7 +49,7 @@ class Workload:
         memory = _read_integers(trace, "memory_mib")
         trace.refuse(memory < 1024, "memory_mib", "must be at least 1024 (the unit is MiB)")
         rows = np.stack([cpu, memory, _read_integers(trace, "gpu"), model.codes], axis=1)
-        pod_rows, stay = _read_pods(pods, names)
+        pod_rows, stay = _read_pods(pods, names, is_new=is_new)
         if (
             pod_rows[:, MODELS] == 2 ** len(names) - 1
         ).all():  # all pods accept all models, so merge the models
@@ -94,9 +94,9 @@ def read_pod_records(path: str) -> Records:
     return Records("pods", path, keys, aliases=whole_file)
 
 
-def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
+def _read_pods(path: str, models: list[str], *, is_new: bool) -> tuple[np.ndarray, np.ndarray | None]:
     times = ("creation_time", "deletion_time")
-    trace = Trace(path, _POD_COLUMNS, ("gpu_spec", "count", *times))
+    trace = Trace(path, _POD_COLUMNS, ("gpu_spec", "count", *times), is_new=is_new)
     num_cards = _read_integers(trace, "num_gpu")
     milli = _read_integers(trace, "gpu_milli")
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000 (a whole card)")
@@ -112,10 +112,11 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
     )
     if not {*times} <= {*trace.columns}:
         return _repeat_by_count(trace, rows), None
+    if "count" in trace.columns and (counted := trace.numbers("count") != 1).any():
+        trace.doubt("count would be ignored beside lifetimes. Give each pod its own row.", counted)
     created, deleted = _read_lifetimes(trace)
     trace.refuse(deleted < created, "deletion_time", "must not be before creation_time")
     order = np.argsort(created, kind="stable")  # many published lists are not sorted by time
-    order = np.repeat(order, _read_integers(trace, "count")[order]) if "count" in trace.columns else order
     rows = rows[order]
     created = created[order]
     deleted = deleted[order]
@@ -134,13 +135,15 @@ def _read_lifetimes(trace: Trace) -> tuple[np.ndarray, np.ndarray]:
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
     """Return a bitmask (J,) of the ``models`` that each pod accepts: all, if its ``gpu_spec`` is empty."""
     specs = trace.text("gpu_spec", optional=True)
-    named = [{name.strip().casefold() for name in spec.split("|")} - {""} for spec in specs.categories]
+    named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
+    exact = {model: 1 << index for index, model in enumerate(models)}
+    folded = {model.casefold(): bit for model, bit in exact.items()}
     bits = [
-        sum(1 << index for index, model in enumerate(models) if not names or model.casefold() in names)
-        for names in named
+        sum({exact.get(one, folded.get(one.casefold(), 0)) for one in names or models}) for names in named
     ]
-    rule = f"must name a model of environment.dynamics.options.hosts ({', '.join(models)})"
-    trace.refuse(np.array(bits)[specs.codes] == 0, "gpu_spec", rule, models)
+    if (homeless := np.array(bits)[specs.codes] == 0).any():
+        problem = f"gpu_spec {specs[homeless.argmax()]!r} matches no host's model ({', '.join(models)})"
+        trace.doubt(f"{problem}. Remove such pods, or add a host for them.", homeless)
     return np.array(bits)[specs.codes]
 
 

@@ -197,6 +197,12 @@ class Iot(Dynamics):
     num_features = 10
     num_choices = 1 + len(AIRTIME_SHARES) * len(CHANNELS)
 
+    @classmethod
+    def check_data(cls, problem: EnvironmentConfig) -> None:
+        """Refuse a doubtful file of links."""
+        if (links := cls.options_of(problem).links) is not None:
+            read_links(links, is_new=True)
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the links' delivery ratios from a trace file, if one is configured."""
         super().__init__(problem, constraints, num_envs)
@@ -407,7 +413,7 @@ def draw_links(rng: np.random.Generator, count: int) -> np.ndarray:
     return (1.0 - disturbed * rng.uniform(0.1, 0.6, (count, 16))) / (1.0 + np.exp(-(signal + 86.9) / 0.7))
 
 
-def read_links(path: str) -> np.ndarray:
+def read_links(path: str, *, is_new: bool = False) -> np.ndarray:
     """Read a trace, and return the mean delivery ratio of each usable link on each channel (J, 16).
 
     A link is usable if its mean over all channels exceeds `MIN_DELIVERY_RATIO`, since routing avoids worse
@@ -416,7 +422,7 @@ def read_links(path: str) -> np.ndarray:
     Raises:
         TraceError: the file cannot be read, or a value is out of range.
     """
-    trace = Trace(path, ("src", "dst", "channel", "pdr"))
+    trace = Trace(path, ("src", "dst", "channel", "pdr"), is_new=is_new)
     channel = trace.numbers("channel")
     ratio = trace.numbers("pdr")
     trace.refuse(~np.isin(channel, CHANNELS), "channel", "must be from 11 to 26")

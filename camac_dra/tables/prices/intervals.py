@@ -23,7 +23,7 @@ from camac_dra.utils.errors import TraceError
 _REGULAR = 0.6  # a table is regular if this share of its rows is one step apart
 _MIN_ROWS = 8  # rows needed to detect a step
 _GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
-_MIN_NODE_SHARE = 0.02  # of the rows that a column must tell apart to identify nodes
+_MAX_REPEATED_SHARE = 0.02  # of the rows; with more repeated times, a table holds several series
 _AUTUMN = (4, 10, 11)  # months in which clocks go back, early on a Sunday
 
 
@@ -108,7 +108,8 @@ def _check_repeats(
 ) -> None:
     """Raise `TraceError` if the rows (P,), sorted by time, have different prices for the same time.
 
-    The hour that repeats in autumn is exempt, since the zone of local times may be unknown.
+    The hour that repeats in autumn is exempt, since the zone of local times may be unknown. A few other
+    repeats are averaged too, as one of the `Table.guesses`.
     """
     conflicts = np.flatnonzero((np.diff(times) == 0.0) & (np.diff(values) != 0.0))
     if len(conflicts) and stamps.dated and not stamps.unix:
@@ -122,10 +123,14 @@ def _check_repeats(
     example = " and ".join(
         f"{values[one]:g} in {table.place_of(int(table.lines[rows[one]]))}" for one in pair
     )
-    raise TraceError(
-        f"{table.name}: has conflicting prices for the same timestamp, for example {example} (time "
-        f"columns: {abridge(map(repr, stamps.names), ' and ')}). {_suggest_node(table, rows, times)}"
+    problem = (
+        f"has conflicting prices for the same timestamp, for example {example} (time columns: "
+        f"{abridge(map(repr, stamps.names), ' and ')}). {_suggest_node(table, rows, times)}"
     )
+    within_an_hour = np.ptp(times[conflicts]) < HOUR <= np.ptp(times)
+    if not (stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values))):
+        raise TraceError(f"{table.name}: {problem}")
+    table.guesses.append(problem)
 
 
 def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:
@@ -135,7 +140,7 @@ def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:
     for column in sorted(label_columns(table), key=lambda one: -one.distinct):
         finer = [*keys, column.codes[rows]]
         separated = pd.MultiIndex.from_arrays(finer).nunique() - pd.MultiIndex.from_arrays(keys).nunique()
-        if column.distinct < len(rows) and separated > _MIN_NODE_SHARE * len(rows):
+        if column.distinct < len(rows) and separated > _MAX_REPEATED_SHARE * len(rows):
             keys = finer
             telling.append(column)
     if not telling:

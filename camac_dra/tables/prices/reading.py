@@ -46,6 +46,13 @@ def read_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | 
     Raises:
         TraceError: the file is not a table, has no time or price column, or the price column is ambiguous.
     """
+    table = guess_prices(options, resources, zone)
+    refuse_doubts([f"{table.name}: {doubt}" for doubt in table.doubts])
+    return table
+
+
+def guess_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | None = UTC) -> PriceTable:
+    """Like `read_prices`, but only note the `PriceTable.doubts`, so that a stored run keeps its reading."""
     if is_url(str(options.file)):
         raise TraceError(
             "--price: only deploy reads a URL. Save the prices of the whole period in a file, as with "
@@ -68,7 +75,9 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: t
         prices = _prices_in(table, options, resources, zone)
     except TraceError as error:
         table.doubts.append(str(error))
-    refuse_doubts([doubt.replace("--time ", "--price_time ") for doubt in table.doubts])
+    if table.doubts:
+        doubts = [*table.doubts, *(f"{table.name}: {guess}" for guess in table.guesses)]
+        refuse_doubts([doubt.replace("--time ", "--price_time ") for doubt in doubts])
     return prices
 
 
@@ -122,7 +131,10 @@ def _prices_in(
         extras=[build_series(table, stamps, one, *assigned[0][1:]) for one in extras],
         time_texts=table.column(stamps.names[0]).texts if stamps.unix else pa.array([], pa.string()),
         labels=constant_labels(table),
-        notes=table.notes + _describe_unused([one for one in numbers if one not in used], options),
+        notes=table.notes
+        + table.guesses
+        + _describe_unused([one for one in numbers if one not in used], options),
+        doubts=table.guesses,
     )
 
 

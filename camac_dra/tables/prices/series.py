@@ -52,6 +52,7 @@ class PriceTable:
     unit: str | None = None  # such as EUR/MWh
     labels: dict[str, str] = field(default_factory=dict)  # cells that all rows share, by heading
     notes: list[str] = field(default_factory=list)
+    doubts: list[str] = field(default_factory=list)  # the notes for which a new file is refused
     extras: list[PriceSeries] = field(default_factory=list)  # see `PriceOptions.extra_columns`
     # The distinct cells of the first time column. If they have UTC offsets, `zone` has only the first.
     time_texts: pa.Array = field(default_factory=lambda: pa.array([], pa.string()), repr=False)

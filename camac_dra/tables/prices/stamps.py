@@ -134,7 +134,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
         table.check_unambiguous(table.column(name), when.names)
     if when.rival:
         names = (shell.quote(name) for name in (",".join(when.names), when.rival))
-        table.doubt(f"the time is ambiguous. Pass --price_time {' or --price_time '.join(names)}")
+        table.guesses.append(f"the time is ambiguous. Pass --price_time {' or --price_time '.join(names)}")
 
     rows = np.flatnonzero(np.isfinite(when.times))
     durations = None if when.durations is None else when.durations[rows]
@@ -181,11 +181,11 @@ def _with_zone(table: Table, stamps: Stamps, headings: Sequence[str], options: P
         if shared := _shared_zones(column):
             zone = min(shared, key=lambda one: _count_misfits(stamps, one))
             return replace(stamps, zone=zone, zone_source=f"the column {column.name!r}")
-        table.doubt(f"the column {column.name!r} ({abridge(column.names())}) {_NAME_ZONE}")
+        table.guesses.append(f"the column {column.name!r} ({abridge(column.names())}) {_NAME_ZONE}")
     if _is_aemo(table, stamps) and not stamps.unix:
         return replace(stamps, zone=_AEMO_ZONE, zone_source="AEMO's file format")
     if not stamps.unix and (unknown := next(filter(mentions_zone, headings), None)):
-        table.doubt(f"the heading {unknown!r} {_NAME_ZONE}")
+        table.guesses.append(f"the heading {unknown!r} {_NAME_ZONE}")
     return stamps
 
 

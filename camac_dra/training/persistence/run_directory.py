@@ -356,8 +356,6 @@ def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, di
         config = config.with_value("model.convolution", None)
     if config.training.clip_reward_outliers:  # the default of the releases up to 0.5.0
         config = config.with_value("training.clip_reward_outliers", None)
-    if (sessions := config.environment.dynamics.sessions) and sessions.price_scale is None:  # it was 1
-        config = config.with_value("environment.dynamics.sessions.price_scale", 1.0)
     data: dict[str, dict[str, Any]] = json.loads(
         json.dumps(_as_json(as_portable_dict(config.for_training())))
     )

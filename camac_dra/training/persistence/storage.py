@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from camac_dra.migrations.settings import earlier_replay_defaults
 from camac_dra.models.checkpoints import (
     FOLDER,
     checkpoints_in,
@@ -123,22 +124,22 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
 
 
 def _with_limits_of_earlier_release(config: Config, storage: str, data: Mapping[str, str]) -> Config:
-    """Return the configuration with the synthetic problem's limits if ``storage`` holds its run with them.
-
-    They were the defaults of a replayed trace up to 0.5.0.
-    """
+    """Return the configuration with `earlier_replay_defaults` if ``storage`` holds its run only with them."""
     problem = config.environment
     if problem.factory is not None or problem.dynamics.built_in_kind != "replay":
         return config
-    limits = {"contention": 1.0, "backlog_limit": 8.0 if problem.patience is None else None}
-    if config.coordination.protocol == "none" or problem.action_type == "bids":
-        limits["max_multiple"] = 3.0
+    limits = earlier_replay_defaults(
+        has_patience=problem.patience is not None,
+        has_protocol=config.coordination.protocol != "none",
+        has_bids=problem.action_type == "bids",
+    )
     limits = {name: value for name, value in limits.items() if name not in problem.model_fields_set}
     earlier = config.model_copy(update={"environment": problem.model_copy(update=limits)})
-    name = _run_name(earlier, data)
-    text = _read_stored(storage, f"{name}/{CONFIG}").decode()
-    saved = parse_saved_settings(text, name).get("environment", {}) if text else {}
-    return earlier if limits.items() <= saved.items() else config
+    for name in (_run_name(config, data), _run_name(earlier, data)):
+        if text := _read_stored(storage, f"{name}/{CONFIG}").decode():
+            saved = parse_saved_settings(text, name).get("environment", {})
+            return earlier if limits.items() <= saved.items() else config
+    return config
 
 
 def _read_stored(storage: str, path: str) -> bytes:

@@ -358,11 +358,7 @@ class SessionsConfig(Section):
         "Add a time-of-use tariff to the price. Map each starting hour to its rate, for example {0: 0.13, "
         "16: 0.5, 21: 0.13}.",
     )
-    price_scale: NonNegative | None = setting(
-        None,
-        "Multiply the price, including the tariff, by this factor. If null, a price file that is per MWh "
-        "or in cents is converted to whole currency per kWh.",
-    )
+    price_scale: NonNegative = setting(1.0, "Multiply the price, including the tariff, by this factor.")
     price_base: NonNegative = setting(0.0, "Add this constant to the price.")
     capacity_range: Range = setting(
         lambda: [1.0, 1.0],

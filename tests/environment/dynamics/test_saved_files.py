@@ -12,12 +12,10 @@ import pytest
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
-from camac_dra.environment.dynamics_api import make_room_for_data
 from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
 from camac_dra.environment.scenarios.smart_grid.prices import slot_prices
 from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig
@@ -105,46 +103,17 @@ def test_optional_column_is_matched_case_insensitively(tmp_path: Path) -> None:
     assert len(Workload.read(hosts, "builtin:cloud/pods.csv").hosts) == 7
 
 
-def test_every_column_that_would_be_ignored_by_mistake_is_refused(tmp_path: Path) -> None:
-    pods = write_file(tmp_path, f"{PODS.format('gpu_specs,count,Count')}1,1,1,1000,L4,1,2")
-    with pytest.raises(
-        TraceError, match=r"(?s)'gpu_specs', would be ignored. Call it 'gpu_spec'.*'Count', has"
-    ):
-        Workload.read("builtin:cloud/hosts.csv", pods)
-    pods = write_file(tmp_path, f"{PODS.format('account')}1,1,1,1000,ads")
-    assert len(Workload.read("builtin:cloud/hosts.csv", pods).pods) == 1
-
-
-def test_pods_with_lifetimes_are_counted(tmp_path: Path) -> None:
-    pods = write_file(
-        tmp_path, PODS.format("count,creation_time,deletion_time") + "2,1,1,1000,1,5,6\n1,1,1,1000,3,1,9"
-    )
-    workload = Workload.read("builtin:cloud/hosts.csv", pods)
-    assert workload.pods[:, 0].tolist() == [1, 1, 1, 2]
-    np.testing.assert_array_equal(workload.stay, [4, 3, 2, 1])
+@pytest.mark.parametrize("heading", ["account", "country", "county"])
+def test_other_words_are_no_misspelt_count(tmp_path: Path, heading: str) -> None:
+    pods = write_file(tmp_path, f"{PODS.format(heading)}1,1,1,1000,3")
+    assert len(Workload.read("builtin:cloud/hosts.csv", pods, is_new=True).pods) == 1
 
 
 def test_equivalent_spellings_of_a_gpu_spec_select_the_same_gpu_models(tmp_path: Path) -> None:
-    def models(*specs: str) -> list[int]:
-        pods = write_file(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{one}\n" for one in specs))
-        return Workload.read(write_file(tmp_path, HOSTS, "hosts.csv"), pods).pods[:, MODELS].tolist()
-
-    assert models("A10|A10", "l4", "A10 | L4", "L4|l4", "L40|L4", "") == [1, 2, 3, 2, 2, 3]
-    with pytest.raises(TraceError, match=r"line 3: gpu_spec must name a model .* got 'L40'"):
-        models("L4", "L40")
-
-
-def test_own_hosts_set_the_size_of_the_cluster_unless_it_is_chosen(tmp_path: Path) -> None:
-    hosts = {"environment.dynamics.options.hosts": write_file(tmp_path, HOSTS, "hosts.csv")}
-    for chosen, number in (({}, 2), ({"environment.num_agents": 32}, 32)):
-        config = make_room_for_data(build_config("cloud", hosts | chosen), hosts | chosen, trains=True)
-        assert config.environment.num_agents == number
-
-
-def test_stations_that_differ_only_in_case_are_refused(tmp_path: Path) -> None:
-    config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS.replace("West", "East")))
-    with pytest.raises(TraceError, match="line 3: station_id must not differ only in case from 'east'"):
-        read_sessions(config, {"power": 20.0}, 288)
+    specs = ["A10|A10", "l4", "A10 | L4", "L4|l4", "L40|L4", ""]
+    pods = write_file(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{one}\n" for one in specs))
+    workload = Workload.read(write_file(tmp_path, HOSTS, "hosts.csv"), pods, is_new=True)
+    assert workload.pods[:, MODELS].tolist() == [1, 2, 3, 2, 2, 3]
 
 
 def test_station_names_that_do_not_match_the_config_are_reported(
@@ -174,10 +143,13 @@ def test_forecast_columns_are_recognised_by_their_heading_in_any_letter_case(
     assert "forecast_1h. A forecast must be named like forecast_60min" in caplog.text
 
 
-def test_an_agent_without_rows_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_agent_names_that_differ_only_in_case_trigger_warnings(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     demand = write_file(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
     build(agent_names=["oak", "Oak"], dynamics={"kind": "replay", "replay": {"demand": demand}})
     assert "no rows for 'Oak', so their demand is 0" in caplog.text
+    assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
 
 
 def test_manufacturing_scenario_reports_mistakes_in_order_names_and_instance_lists(

@@ -153,7 +153,7 @@ def test_pod_is_placed_on_the_fullest_gpu_that_can_hold_all_of_it(files: Any) ->
 def test_pods_run_only_on_their_listed_gpu_models(files: Any) -> None:
     options = files(
         "4000,8192,1,T4\n4000,8192,1,P100\n4000,8192,1,A10\n",
-        f"{PODS},gpu_spec\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,P100|A10|V100\n",
+        f"{PODS},gpu_spec\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,V100\n",
     )
     env = VectorEnvironment(problem(options, num_agents=3, max_episode_length=3), seed=0, autoreset=False)
     env.reset()

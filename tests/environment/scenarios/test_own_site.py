@@ -19,7 +19,7 @@ from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.errors import TraceError
 from tests.recipes import Recipe
 from tests.tables.test_workbook import a_workbook
 
@@ -39,7 +39,6 @@ def site(*rows: str, **sessions: Any) -> dict[str, Any]:
     """Write the sessions, and return a site of one station with 1 kW and slots of an hour."""
     path = Path("sessions.csv").absolute()
     path.write_text("\n".join([HEADER, *rows]))
-    sessions = {"price_scale": 1.0} | sessions
     dynamics = {"kind": "sessions", "sessions": {"sessions": str(path), "slot_minutes": 60.0, **sessions}}
     return {"num_agents": 1, "num_resources": 1, "resource_limits": {"power": 1.0}, "dynamics": dynamics}
 
@@ -108,15 +107,15 @@ def test_data_replace_the_shipped_site(trains: bool) -> None:
 @pytest.mark.parametrize("size", [None, "full", "tariff"])
 def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
     site(*(f"s{n},2024-03-04 08:00,2024-03-04 16:00,80" for n in range(40)))
-    with pytest.raises(ConfigurationError, match=r"Pass --environment.resource_limits.power KW. With 400 kW"):
-        with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
+    config = with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
+    assert config.environment.capacities == {"power": pytest.approx(400.0, abs=1.0)}
 
 
 @pytest.mark.slow
 def test_plans_wait_for_a_cheap_tariff_if_this_sites_drivers_are_punctual() -> None:
     days = pd.date_range("2024-03-01", periods=40).strftime("%Y-%m-%d")
     site(*(f"a,{day} 08:00,{day} 17:00,5,{day} 17:00" for day in days))
-    overrides = {f"{SESSIONS}.tariff": {0: 0.3, 12: 0.05, 14: 0.3}, "environment.resource_limits.power": 7}
+    overrides = {f"{SESSIONS}.tariff": {0: 0.3, 12: 0.05, 14: 0.3}}
     config = with_data(build_config("smart_grid", overrides), "sessions.csv", overrides, trains=True)
     assert config.value_at(f"{SESSIONS}.plan.stay") == pytest.approx(1.0 - 1.0 / (30 * 108 + 2))
     planned, at_once = (
@@ -139,7 +138,6 @@ def test_a_busy_day_counts_by_its_demand_and_a_low_station_limit_is_named(
 ) -> None:
     site("a,2024-03-04 08:00,2024-03-04 10:00,10", "a,2024-03-05 08:00,2024-03-05 10:00,90")
     command = "evaluate --scenario smart_grid --data sessions.csv --policy greedy --heuristics none"
-    command += " --environment.resource_limits.power 45"
     assert main([*command.split(), "--environment.constraints.agent_limits.power", "10"]) == 0
     screen = " ".join(" ".join(capsys.readouterr()).split())
     assert " 30 % 70 % 0 % " in screen
@@ -148,9 +146,7 @@ def test_a_busy_day_counts_by_its_demand_and_a_low_station_limit_is_named(
 
 def test_sessions_that_are_cut_off_or_left_out_are_reported(caplog: pytest.LogCaptureFixture) -> None:
     rows = ["a,2024-03-20 22:00,2024-03-21 06:00,8", "a,2024-03-20 08:10,2024-03-20 08:50,2"]
-    assert VectorEnvironment(site(*rows)).episode_length == 30
-    one_day = VectorEnvironment(site(*rows) | {"max_episode_length": 24})
-    assert one_day.dynamics.cut_off_share({}) == pytest.approx([0.6])
+    assert VectorEnvironment(site(*rows)).dynamics.cut_off_share({}) == pytest.approx([0.6])
     assert re.search("80.0% of the demand, are cut off .*max_episode_length to 30", caplog.text)
     assert "20.0% of the demand, are left out" in caplog.text
 
@@ -220,21 +216,3 @@ def test_plans_and_the_optimum_buy_only_the_need_at_a_negative_price() -> None:
     problem = site("a,2024-03-20 08:00,2024-03-20 12:00,1,2024-03-20 12:00", price="prices.csv")
     assert [play(problem, rule)["cost"] for rule in ("own_plan", "rolling_plan")] == pytest.approx([-0.5] * 2)
     assert solve_oracle(record_episodes(problem, 1, 0)).efficiency[0] == pytest.approx(1.5)
-
-
-@pytest.mark.parametrize(
-    ("heading", "price"),
-    [("price (EUR/MWh)", 250), ("Preis ct/kWh", 25), ("USD per kWh", 0.25), ("price", 0.25)],
-)
-def test_prices_are_converted_by_their_unit(heading: str, price: float) -> None:
-    pd.DataFrame({"hour": range(24), heading: price}).to_csv("prices.csv", index=False)
-    problem = site("a,2024-03-20 08:00,2024-03-20 09:00,1", price="prices.csv", price_scale=None)
-    env = VectorEnvironment(problem)
-    env.reset()
-    assert env.state.offer.price.item() == pytest.approx(0.25)
-
-
-def test_high_prices_without_a_unit_are_refused() -> None:
-    problem = site("a,2024-03-20 08:00,2024-03-20 09:00,1", price=hourly_prices(None), price_scale=None)
-    with pytest.raises(ConfigurationError, match=r"price_scale: 100% of the prices exceed 2"):
-        VectorEnvironment(problem)

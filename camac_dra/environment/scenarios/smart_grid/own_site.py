@@ -27,7 +27,7 @@ _NEUTRAL: dict[str, Any] = {
     "environment.loss_cost": 3.0,
     f"{SECTION}.plan.worth": 4.0,
     f"{SECTION}.price": None,
-    f"{SECTION}.price_scale": None,
+    f"{SECTION}.price_scale": 1.0,
     f"{_TEST}.price": None,
     f"{_TEST}.capacity_range": None,
 }
@@ -96,17 +96,13 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
     }
     site, station = _peak_power(table)
     station = max(station, build_config("smart_grid").value_at(f"{_STATION_LIMIT}.power"))
-    if not _is_among(_SITE_LIMIT, kept):
-        raise ConfigurationError(
-            f"--data: sessions do not say how much power the site has. Pass --{_SITE_LIMIT}.power KW. With "
-            f"{math.ceil(max(site, station))} kW, every car could charge evenly over its stay"
-        )
-    if not _is_among(_STATION_LIMIT, kept):
-        sizes[_STATION_LIMIT] = {"power": float(math.ceil(station))}
-        warn_once(
-            f"--data: a station is assumed to have {math.ceil(station)} kW, enough to charge every car "
-            f"evenly over its stay. Set the real limit with --{_STATION_LIMIT}.power KW"
-        )
+    for path, subject, power in ((_SITE_LIMIT, "the site", site), (_STATION_LIMIT, "a station", station)):
+        if not _is_among(path, kept):
+            sizes[path] = {"power": float(math.ceil(max(power, station)))}
+            warn_once(
+                f"--data: {subject} is assumed to have {sizes[path]['power']:g} kW, enough to charge every "
+                f"car evenly over its stay. Set the real limit with --{path}.power KW"
+            )
     if sessions.price is None and not sessions.tariff:
         warn_once(f"--data: there are no prices, so waiting saves nothing. Add --{SECTION}.price FILE")
     if not trains:

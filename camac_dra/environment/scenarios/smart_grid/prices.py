@@ -11,10 +11,11 @@ import pandas as pd
 
 from camac_dra.tables.prices.alignment import prices_at
 from camac_dra.tables.prices.options import PriceOptions
-from camac_dra.tables.prices.reading import read_prices
+from camac_dra.tables.prices.reading import guess_prices
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.time_zones import seconds_of, zone_of_timestamps
 from camac_dra.tables.strict_csv import resolve_path
+from camac_dra.tables.table import refuse_doubts
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, TraceError
@@ -38,7 +39,7 @@ def zone_of_prices(config: SessionsConfig) -> tzinfo:
 def slot_prices(
     config: SessionsConfig, midnights: pd.DatetimeIndex, occupied: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return each slot's scaled opening price and forecasts (D, T, 1 + F), and their leads (F,) in minutes.
+    """Return each slot's opening price and forecasts (D, T, 1 + F), and their leads (F,) in minutes.
 
     Only the slots that are ``occupied`` (D, T) by a session need a price.
 
@@ -59,17 +60,14 @@ def slot_prices(
     ]
     for note in notes:
         warn_once(f"{config.price}: {_with_settings(note)}")
-    scale = _per_kwh(table.unit or "") if config.price_scale is None else config.price_scale
-    return scale * np.stack(columns, axis=1).reshape(*occupied.shape, -1), np.array(leads, float)
+    return np.stack(columns, axis=1).reshape(*occupied.shape, -1), np.array(leads, float)
 
 
-def _per_kwh(unit: str) -> float:
-    """Return the factor from a unit of money per energy to whole currency per kWh; 1 for other units."""
-    amount, _, energy = unit.partition("/")
-    if not amount or re.match(r"(?i)(k?g|t|lbs?)( ?co2|$)", amount):
-        return 1.0
-    cents = re.fullmatch(r"(?i)ct|cents?|[øö]re|pence|[pc¢]", amount)
-    return (0.01 if cents else 1.0) * {"kWh": 1.0, "MWh": 1e-3, "GWh": 1e-6}[energy]
+def checked_prices(config: SessionsConfig, zone: tzinfo | None) -> np.ndarray:
+    """Return all unscaled prices of the file, or raise `TraceError` if its reading is in doubt."""
+    table = _read_table(config, zone)
+    refuse_doubts([f"{table.name}: {_with_settings(doubt)}" for doubt in table.doubts])
+    return table.series[0].values
 
 
 def warn_of_local_prices(config: SessionsConfig) -> None:
@@ -83,7 +81,7 @@ def _read_table(config: SessionsConfig, zone: tzinfo | None) -> PriceTable:
     layout = (config.price_table or PriceTableConfig()).model_dump()
     options = PriceOptions(resolve_path(config.price), extra_columns=_FORECAST, **layout)
     try:
-        return read_cached([config.price], read_prices, options, ["charging"], zone)
+        return read_cached([config.price], guess_prices, options, ["charging"], zone)
     except (TraceError, ConfigurationError) as error:
         raise type(error)(_with_settings(str(error))) from None
 

@@ -18,9 +18,10 @@ from camac_dra.environment.dynamics import Offer, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
-from camac_dra.environment.scenarios.smart_grid.prices import SECTION, slot_prices
+from camac_dra.environment.scenarios.smart_grid.prices import SECTION, checked_prices, slot_prices
 from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions, read_whole_stays
 from camac_dra.tables.prices.time_zones import seconds_of, wall_clock
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
@@ -123,6 +124,19 @@ class SessionsDynamics(Queues):
             sizes["max_episode_length"] = max(problem.max_episode_length, last)
         return sizes
 
+    @classmethod
+    def check_data(cls, problem: EnvironmentConfig) -> None:
+        """Refuse doubtful files of the user's, and unscaled prices at which serving does not pay."""
+        if (config := problem.dynamics.sessions) is None:
+            return
+        if not config.sessions.startswith(BUILTIN):
+            trace = Trace(config.sessions, ["station_id"], ["estimated_departure"], is_new=True)
+            trace.identifiers("station_id")
+        if config.price is not None and not config.price.startswith(BUILTIN):
+            prices = checked_prices(config, read_whole_stays(problem).midnights.tz)
+            if config.price_scale == 1.0 and (advice := _advice_on_high_prices(prices, problem)):
+                raise ConfigurationError(advice)
+
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the session and price files.
 
@@ -148,7 +162,9 @@ class SessionsDynamics(Queues):
         occupied = table.sum_by_slot(np.ones(len(table.agent)), self.episode_length) > 0.0  # (D, H)
         prices, leads = read_cached([config.price], slot_prices, config, table.midnights, occupied)
         # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
-        self._prices = config.price_base + np.concatenate([prices, prices[:, -1:]], axis=1)
+        self._prices = config.price_base + config.price_scale * np.concatenate(
+            [prices, prices[:, -1:]], axis=1
+        )
         self._weekend = table.midnights.day_of_week.to_numpy() >= 5  # (D,)
         self._kept = table.kept()  # (D,)
         self.slot_hours = config.slot_minutes / 60.0
@@ -166,7 +182,7 @@ class SessionsDynamics(Queues):
         if config.tariff:
             self._follow_clock_changes()
         if not config.sessions.startswith(BUILTIN):
-            self._check_distortions(occupied)
+            self._warn_of_distortions(occupied)
 
     def _follow_clock_changes(self) -> None:
         """Correct the prices of the days on which the time since midnight differs from the time of day."""
@@ -181,8 +197,8 @@ class SessionsDynamics(Queues):
             shift = np.rint(wall_clock(times, midnights.tz) - times - offsets[day]) / slot_seconds
             self._prices[day] += self.tariff(steps + shift.reshape(steps.shape)) - self.tariff(steps)
 
-    def _check_distortions(self, occupied: np.ndarray) -> None:
-        """Warn of sessions that cannot be served in full, and refuse unscaled prices that are too high."""
+    def _warn_of_distortions(self, occupied: np.ndarray) -> None:
+        """Warn of sessions that cannot be served in full, and of prices at which serving does not pay."""
         table = self.table
         for note in table.notes:
             warn_once(f"{self.settings.sessions}: {note}")
@@ -195,16 +211,8 @@ class SessionsDynamics(Queues):
                 "policy loses it. Check that these are the stations' real limits"
             )
         prices = (self._prices[:, :-1, 0] + self.tariff(np.arange(self.episode_length)))[occupied]
-        value = self.problem.mean_weight * (1.0 + self.problem.loss_cost)
-        if (share := np.mean(prices > value)) > _MAX_UNPROFITABLE_SHARE:
-            problem = (
-                f"{SECTION}.price_scale: {share:.0%} of the prices exceed {value:g}, the value of a served "
-                "unit, so the reward favours leaving cars uncharged. Set it to 0.001 for prices per MWh or "
-                "0.01 for cents, or raise environment.loss_cost"
-            )
-            if self.settings.price_scale is None:
-                raise ConfigurationError(problem)
-            warn_once(problem)
+        if advice := _advice_on_high_prices(prices, self.problem):
+            warn_once(advice)
 
     def cut_off_share(self, world: World) -> np.ndarray:
         """Return the share (B,) of each day's demand that falls after the end of its episode."""
@@ -371,7 +379,7 @@ class SessionsDynamics(Queues):
         begins, rate = np.array(rates, float).T
         # The previous day's last rate applies until the first listed hour.
         now = np.searchsorted(begins, steps * self.slot_hours % 24.0, side="right") - 1
-        return rate[now] * (1.0 if self.settings.price_scale is None else self.settings.price_scale)
+        return self.settings.price_scale * rate[now]
 
     def waiting(
         self, draw: SessionsDraw, stays: Sequence[float], worth: float
@@ -406,3 +414,15 @@ class SessionsDynamics(Queues):
         """Return sine and cosine of the time of day."""
         angle = 2.0 * math.pi * self.slot_hours / 24.0 * time
         return math.sin(angle), math.cos(angle)
+
+
+def _advice_on_high_prices(prices: np.ndarray, problem: EnvironmentConfig) -> str | None:
+    """Return a message if serving does not pay at many of the ``prices``."""
+    value = problem.mean_weight * (1.0 + problem.loss_cost)
+    if (share := np.mean(prices > value)) <= _MAX_UNPROFITABLE_SHARE:
+        return None
+    return (
+        f"{SECTION}.price_scale: {share:.0%} of the prices exceed {value:g}, the value of a served unit, so "
+        "the reward favours leaving cars uncharged. Set it to 0.001 for prices per MWh or 0.01 for cents, or "
+        "raise environment.loss_cost"
+    )
