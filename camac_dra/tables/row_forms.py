@@ -70,8 +70,9 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
     if _lack_runtimes(grid, rows, roles, table):
         option = shell.quote(f"sum:{','.join(one.name for one in roles.amounts)}")
         table.doubt(
-            "the rows seem to be jobs, but no column gives their runtime or end, so no capacity follows. Add "
-            f"one, or name it with --time START,END. If the amounts are used up, pass --amount {option}"
+            "the rows seem to be jobs, but no column gives their runtime or end, so the capacity cannot be "
+            "computed. Add one, or name it with --time START,END. If the amounts are used up, pass "
+            f"--amount {option}"
         )
     return grid
 
@@ -142,7 +143,11 @@ def _infer_grid(rows: Rows, roles: Roles, table: Table) -> Grid:
 
 
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
-    """Mark the rows as jobs that occupy resources for their duration, if their durations justify it."""
+    """Mark the rows as jobs that occupy resources for their duration, if their durations justify it.
+
+    Unless the user passed ``--amount held:...``, rows are no jobs if each lasts one step, or if they are very
+    short and state no size. With ``however_short``, only a typical duration of 0 is very short.
+    """
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
     if not len(steps) or not steps.any():
@@ -192,7 +197,11 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
 
 
 def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return each job's duration (J,), filling in the durations of jobs that have no end time."""
+    """Return each job's duration (J,), filling in the durations of jobs that have no end time.
+
+    They run until the end of the table. If most would then run much longer than any finished job, all of them
+    count as cancelled.
+    """
     durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     unknown = np.isnan(durations)
     running = np.isinf(durations)

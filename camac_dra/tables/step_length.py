@@ -107,7 +107,10 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 
 
 def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
-    """Return the step length, in seconds, to use for ``--step auto``."""
+    """Return the step length, in seconds, to use for ``--step auto``.
+
+    It prefers the longest step that divides every deadline, and is at most `_session_step`.
+    """
     unit = roles.when.unit
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
@@ -128,7 +131,10 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the longest step, in seconds, that suits a table of electric vehicle charging sessions."""
+    """Return the longest step, in seconds, that suits a table of electric vehicle charging sessions.
+
+    90 % of the sessions last at least two steps, but a step is at least a minute. Other rows give infinity.
+    """
     if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf
     durations = rows.durations[np.isfinite(rows.durations) & (rows.durations > 0.0)]

@@ -8,12 +8,13 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
+import pandas as pd
 
-from camac_dra.tables.cells.headings import is_total_label
+from camac_dra.tables.cells.headings import has_topic, is_total_label
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, parse_columns
-from camac_dra.tables.io.files import Cells, read_cells
+from camac_dra.tables.io.files import MAX_STRAY_LINES, Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import drop_truncated_amounts, is_sacct, memory_of_jobs
 from camac_dra.utils import shell
@@ -22,7 +23,6 @@ from camac_dra.utils.tabular.decimals import OTHER
 from camac_dra.utils.tabular.layout import plain_heading
 
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows
-MAX_STRAYS = 2  # unusable rows that any table may have
 
 
 @dataclass
@@ -41,6 +41,7 @@ class Table:
     doubts: list[str] = field(default_factory=list)  # see `doubt`
     guesses: list[str] = field(default_factory=list)  # doubts about prices that a stored run overlooks
     losses: dict[str, float] = field(default_factory=dict)  # by fault: the share of the demand that it cost
+    timeless: tuple[str, pd.DataFrame] | None = None  # the fault, and the numbers of `records` without a time
 
     @classmethod
     def of(
@@ -72,16 +73,28 @@ class Table:
         if not timeless.any() or is_sacct(cells.names):  # a pending job may have no time yet
             return table
         table.check_date_order(times[0])
-        table.leave_out(timeless, "no time in", times[0], stakes=table.records())
+        problem = table.leave_out(timeless, "no time in", times[0])
+        if (lost := timeless & table.records()).any():
+            numbers = [one for one in table.columns if one.kind in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH)]
+            cells = {one.name: one.rows()[lost] for one in numbers}
+            table.timeless = problem, pd.DataFrame(cells, table.lines[lost])
         return table.only(~timeless)
 
     def records(self) -> np.ndarray:
-        """Return a mask (J,) of the rows that may hold demand: totals and lines of text do not."""
+        """Return a mask (J,) of the rows that may hold demand: totals, means and lines of text do not."""
         numbers = [np.isfinite(one.rows()) for one in self.columns if one.kind is Kind.NUMBER]
-        records = np.any(numbers, axis=0) if numbers else np.ones(len(self.lines), bool)
+        filled = np.sum([one.codes >= 0 for one in self.columns], axis=0)
+        records = np.any(numbers, axis=0) if numbers else filled >= min(2, len(self.columns))
         for column in self.columns:
             if column.kind is Kind.NAME or (column.kind is Kind.TIME and np.isnan(column.values).any()):
-                totals = [any(map(is_total_label, text.split())) for text in column.names()]
+                totals = [
+                    any(map(is_total_label, text.split()))
+                    or (
+                        column.kind is Kind.TIME
+                        and (has_topic(text, "statistic") or has_topic(text, "limit"))
+                    )
+                    for text in column.names()
+                ]
                 records &= column.rows(np.array(totals, float)) != 1.0
         return records
 
@@ -171,21 +184,19 @@ class Table:
         *,
         option: str = "",
         most: float = _MAX_UNUSABLE_SHARE,
-        stakes: np.ndarray | None = None,
-        is_work: bool = False,
-        weight: float = 1.0,
-    ) -> None:
+        row_demand: np.ndarray | None = None,
+    ) -> str:
         """Add a note that tells the user that the rows marked in ``wrong`` (J,) are unusable and left out.
 
-        This method only reports the rows; the caller removes them. Their share of the ``stakes`` (J,), times
-        ``weight``, goes into `losses`. A few rows are exempt, unless the stakes are jobs' work (``is_work``).
+        This method only describes the rows, and returns that description; the caller removes them. If each
+        row's demand (J,) is given, their share of it goes into `losses`.
 
         Raises:
             TraceError: the fraction of unusable rows exceeds ``most``. If ``option`` names a command-line
                 option, the error message suggests using it to choose another column.
         """
         if not (number := int(np.count_nonzero(wrong))):
-            return
+            return ""
         row = int(wrong.argmax())
         have = "has" if number == 1 else "have"
         cell = f" ({str(column.texts[int(column.codes[row])])!r})" if column.codes[row] >= 0 else ""
@@ -195,8 +206,14 @@ class Table:
             hint = f". If that is the wrong column, pass {option}" * bool(option)
             raise TraceError(f"{self.name}: has too many unusable rows: {problem}{hint}")
         self.notes.append(f"{problem}: left out.")
-        if stakes is not None and (is_work or np.count_nonzero(stakes[wrong] > 0) > MAX_STRAYS):
-            self.losses[problem] = weight * np.nansum(stakes[wrong]) / (np.nansum(stakes) or 1.0)
+        if row_demand is not None:
+            self.losses[problem] = row_demand[wrong].sum() / (row_demand.sum() or 1.0)
+        return problem
+
+    def count_unknown_loss(self, problem: str, wrong: np.ndarray, weight: float = 1.0) -> None:
+        """Add the share of the rows (J,) whose demand is unknown to `losses`, unless they are very few."""
+        if np.count_nonzero(wrong) > MAX_STRAY_LINES:
+            self.losses[problem] = weight * float(wrong.mean())
 
     def check_losses(self, limit: float | None) -> None:
         """Add a doubt if unusable rows cost more than ``limit`` per cent of the demand, by default 2."""

@@ -74,6 +74,56 @@ def test_small_runtimes_need_a_unit(unit: str, seconds: int) -> None:
         np.testing.assert_allclose(demand.jobs.runtime, seconds * table["runtime"])
 
 
+@pytest.mark.parametrize("form", ["Unix times", "dates", "one long job"])
+def test_no_unit_is_guessed_for_small_runtimes(form: str) -> None:
+    table = jobs(grain="D" if form == "dates" else "min")
+    table["runtime"] = np.random.default_rng(1).integers(1, 90, 600)
+    if form == "Unix times":
+        table["submit_time"] = (table["submit_time"] - pd.Timestamp(0)) // pd.Timedelta(seconds=1)
+    if form == "one long job":
+        table.loc[7, "runtime"] = 30_000
+    with pytest.raises(TraceError, match="'runtime' has no time unit"):
+        read(table)
+    demand = read(table, time="hours:submit_time")
+    assert demand.jobs is not None
+    np.testing.assert_allclose(demand.jobs.runtime, 3600 * table["runtime"])
+
+
+def test_a_log_of_mostly_short_jobs_is_in_seconds() -> None:
+    table = jobs().assign(runtime=np.random.default_rng(1).lognormal(6.0, 2.5, 600).round() + 1)
+    demand = read(table)
+    assert demand.jobs is not None
+    np.testing.assert_allclose(demand.jobs.runtime, table["runtime"])
+
+
+@pytest.mark.parametrize(
+    ("column", "cell"), [("date", ""), ("date", "soon"), ("date", "1970-01-01"), ("team", "")]
+)
+def test_two_rows_may_not_take_most_of_the_demand_with_them(column: str, cell: str) -> None:
+    table = daily()
+    table.loc[[50, 90], [column, "gpu_hours"]] = cell, 50_000
+    with pytest.raises(TraceError, match=r"2 of 300 rows .* about 8\d\.\d% of the demand"):
+        read(table)
+
+
+def test_a_job_without_a_time_counts_by_its_work() -> None:
+    table = jobs().assign(runtime_hours=np.arange(600) % 7 + 1)
+    table.loc[9, "submit_time"] = None
+    read(table)
+    table.loc[9, "runtime_hours"] = 900
+    with pytest.raises(TraceError, match="1 of 600 rows has no time"):
+        read(table)
+
+
+@pytest.mark.parametrize(
+    ("label", "how"), [("", "sum"), ("Total", "sum"), ("Average", "mean"), ("Max", "max")]
+)
+def test_a_closing_row_of_statistics_is_no_loss(label: str, how: str) -> None:
+    table = daily()[:90:3]
+    closing = pd.DataFrame({"date": [label], "gpu_hours": table["gpu_hours"].agg(how)})
+    assert read(pd.concat([table, closing])).amounts.sum() == table["gpu_hours"].sum()
+
+
 def test_plain_times_are_seconds_only_if_no_other_unit_fits() -> None:
     minutes = (jobs()["submit_time"] - START) // pd.Timedelta(minutes=1)
     table = jobs().assign(submit_time=minutes, runtime_hours=2)

@@ -6,15 +6,15 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, Demand
-from camac_dra.tables.reading import guess_demand
+from camac_dra.tables import Columns, Demand, read_demand
+from tests.tables.synthetic import doubtful_demand
 
 HOURS = pd.date_range("2024-03-01", periods=400, freq="h")
 
 
 def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     table.to_csv(folder / "table.csv", index=False)
-    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
+    return read_demand(folder / "table.csv", Columns(**columns))
 
 
 @pytest.mark.parametrize("long", [False, True], ids=["in columns", "in rows"])
@@ -58,7 +58,7 @@ def test_choice_between_ambiguous_columns_ignores_their_order(tmp_path: Path) ->
     table["jobs"] = ["large", "small"] * 800
     table["running"], table["pending"] = rng.integers(1, 99, 1600), rng.integers(-200, 99, 1600).clip(0)
     for names in (table.columns, table.columns[::-1]):
-        demand = demand_of(tmp_path, table[names])
+        demand = doubtful_demand("amount is ambiguous", tmp_path, table[names])
         assert demand.amounts.sum() == table["running"].sum()
         assert demand.close["amount"] == ("running", "pending")
 
@@ -92,7 +92,7 @@ def test_column_roles_in_a_job_log_are_inferred_from_the_values_alone(tmp_path: 
     table["part"] = rng.choice(["web", "index", "train", "serve"], 600)
     table["team"] = table["part"].map({"web": "search", "index": "search", "train": "ml", "serve": "ml"})
     table["x"] = rng.choice([1, 2, 4], 600)
-    demand = demand_of(tmp_path, table)
+    demand = doubtful_demand("amount is ambiguous", tmp_path, table)
     assert (demand.agents, demand.resources) == (["ml", "search"], ["x"])
     held = (table["x"] * minutes).sum() * 60
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held)
@@ -121,7 +121,7 @@ def test_identical_simultaneous_requests_are_not_deduplicated(tmp_path: Path) ->
     table = pd.DataFrame({"time": times, "team": rng.choice([*"abc"], 6000), "cpus": rng.random(6000)})
     table["gpus"] = 1
     table.loc[table.index[~times.duplicated(keep=False)][:50], "gpus"] = 2
-    assert demand_of(tmp_path, table).amounts[:, :, 1].sum() == 6050
+    assert doubtful_demand("runtime or end", tmp_path, table).amounts[:, :, 1].sum() == 6050
 
 
 def test_ports_and_protocols_are_not_amounts(tmp_path: Path) -> None:

@@ -10,9 +10,8 @@ import pytest
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.io import files
-from camac_dra.tables.reading import guess_demand
 from camac_dra.utils.errors import TraceError
-from tests.tables.synthetic import counts, event_times_after
+from tests.tables.synthetic import counts, doubtful_demand, event_times_after
 
 HOURS = pd.date_range("2024-04-10", periods=400, freq="h")
 
@@ -23,7 +22,7 @@ def event_times(rows: int = 400, days: int = 20) -> pd.DatetimeIndex:
 
 def demand_of(folder: Path, table: Mapping[str, object], **columns: str) -> Demand:
     pd.DataFrame(table).to_csv(folder / "table.csv", index=False)
-    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
+    return read_demand(folder / "table.csv", Columns(**columns))
 
 
 def notes_of(demand: Demand) -> str:
@@ -34,7 +33,9 @@ def test_utilization_column_is_ignored_if_it_equals_power_divided_by_rated_power
     power = counts() / 30
     table = {"time": HOURS, "power": power, "utilization": (power / 35.5).round(4)}
     assert demand_of(tmp_path, table | {"rated": 35.5}).agents == ["power"]
-    assert demand_of(tmp_path, table).close == {"amount": ("utilization", "power")}
+    assert doubtful_demand("amount is ambiguous", tmp_path, table).close == {
+        "amount": ("utilization", "power")
+    }
 
 
 def test_product_codes_in_headings_are_read_as_agent_names(tmp_path: Path) -> None:
@@ -46,7 +47,11 @@ def test_product_codes_in_headings_are_read_as_agent_names(tmp_path: Path) -> No
 def test_seasonally_adjusted_columns_are_left_out_by_default(tmp_path: Path) -> None:
     plain = {"north": 900 + counts(48), "south": 3000 + counts(48, seed=1)}
     copies = {f"{name}_sa": values + counts(48, 200, seed=2) - 100 for name, values in plain.items()}
-    demand = demand_of(tmp_path, {"month": pd.date_range("2019-03", periods=48, freq="MS")} | plain | copies)
+    demand = doubtful_demand(
+        "amount is ambiguous",
+        tmp_path,
+        {"month": pd.date_range("2019-03", periods=48, freq="MS")} | plain | copies,
+    )
     assert demand.agents == ["north", "south"]
     assert demand.close == {"amount": ("north,south", "north,south,north_sa,south_sa")}
     assert "2019-03 to 2023-02, 48 steps" in demand.notes[0]
@@ -69,7 +74,9 @@ def test_occupancy_samples_are_averaged_even_if_each_also_has_a_download_time(tm
 
 def test_reader_offers_to_sum_or_average_an_occupancy_column_in_an_event_log(tmp_path: Path) -> None:
     table = {"time": event_times(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
-    assert demand_of(tmp_path, table).close == {"amount": ("sum:occupied", "mean:occupied")}
+    assert doubtful_demand("amount is ambiguous", tmp_path, table).close == {
+        "amount": ("sum:occupied", "mean:occupied")
+    }
 
 
 def test_agents_are_all_kept_when_their_demand_is_almost_always_zero(tmp_path: Path) -> None:
@@ -114,13 +121,18 @@ def test_summary_reports_demand_cut_off_at_the_end_of_the_table(tmp_path: Path) 
 
 def test_identical_array_jobs_are_all_counted(tmp_path: Path) -> None:
     cpus = counts(most=64).repeat(3)
-    assert demand_of(tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
+    assert (
+        doubtful_demand(
+            "runtime or end", tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}
+        ).amounts.sum()
+        == cpus.sum()
+    )
 
 
 def test_submit_time_is_preferred_to_a_column_of_small_numbers(tmp_path: Path) -> None:
     table = {"user": np.array([*"abc"])[counts() % 3], "gpus": counts(most=5, seed=1)}
     table |= {"submit_time": counts(most=20_000, seed=2), "duration": counts(seed=3)}
-    demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
+    demand = doubtful_demand("no time unit", tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
     assert demand.notes[0].startswith("when      submit_time")
     assert "duration (" not in notes_of(demand)
     assert "'submit_time' has no time unit. Pass --time seconds:submit_time" in demand.doubts[0]
@@ -156,7 +168,7 @@ def test_slurm_memory_requests_are_converted_to_mebibytes_per_job(
 ) -> None:
     memory = [cell, *(f"{n}M" for n in counts(399))]
     table = {"Submit": HOURS, "User": "a", "NNodes": 2, "ReqCPUS": 8, "ReqMem": memory}
-    assert demand_of(tmp_path, table, amount="ReqMem").amounts[0].sum() == mebibytes
+    assert doubtful_demand("runtime or end", tmp_path, table, amount="ReqMem").amounts[0].sum() == mebibytes
 
 
 def test_ocpp_meter_values_are_cumulative_per_charge_point(tmp_path: Path) -> None:
@@ -217,7 +229,7 @@ def test_free_prefix_computes_demand_as_capacity_minus_free_units(tmp_path: Path
     table = {"time": HOURS.repeat(2), "garage": ["a", "b"] * 400, "geometry.y": [47.61, 47.65] * 400}
     spaces = table | {"fs": counts(800)}
     limited = spaces | {"capacity": [900, 950] * 400}
-    assert demand_of(tmp_path, limited).close == {"amount": ("fs", "free:fs")}
+    assert doubtful_demand("amount is ambiguous", tmp_path, limited).close == {"amount": ("fs", "free:fs")}
     assert demand_of(tmp_path, limited, amount="free:fs").amounts.sum() == 1850 * 400 - counts(800).sum()
     with pytest.raises(TraceError, match=r"--amount free: no capacity .* one column of free units"):
         demand_of(tmp_path, spaces, amount="free:fs")
@@ -243,12 +255,16 @@ def test_overall_patient_count_is_offered_as_an_alternative_to_the_intensive_car
 ) -> None:
     table = {"date": HOURS.repeat(2), "province": ["a", "b"] * 400, "nr_reporting": counts(800, 9, seed=1)}
     beds = {"total_in": counts(800) + counts(800, seed=2), "total_in_icu": counts(800)}
-    assert demand_of(tmp_path, table | beds).close == {"amount": ("total_in_icu", "total_in")}
+    assert doubtful_demand("amount is ambiguous", tmp_path, table | beds).close == {
+        "amount": ("total_in_icu", "total_in")
+    }
 
 
 def test_column_with_far_smaller_counts_than_the_others_is_left_out_by_default(tmp_path: Path) -> None:
     sectors = {name: counts(seed=n) for n, name in enumerate(["Retail", "Telecom", "Banking"])}
-    demand = demand_of(tmp_path, {"time": HOURS, **sectors, "#lines": counts(most=5, seed=5)})
+    demand = doubtful_demand(
+        "amount is ambiguous", tmp_path, {"time": HOURS, **sectors, "#lines": counts(most=5, seed=5)}
+    )
     assert demand.agents == [*sectors]
     assert demand.close["amount"][1].endswith("#lines")
 
@@ -304,7 +320,10 @@ def test_job_demand_lasts_as_long_as_its_runtime(tmp_path: Path) -> None:
 def test_start_time_is_taken_from_the_date_column_that_is_usually_earlier(tmp_path: Path) -> None:
     came = event_times(days=200).normalize()
     left = came + pd.to_timedelta(np.where(np.arange(400) % 10, counts(most=30), -9), unit="D")
-    assert notes_of(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
+    assert (
+        notes_of(doubtful_demand("time is ambiguous", tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1]
+        == "D.O.A"
+    )
 
 
 def test_derived_columns_are_ignored_whatever_the_language_of_their_headings(tmp_path: Path) -> None:
@@ -367,7 +386,7 @@ def test_sale_amounts_are_summed_even_if_they_change_slowly(tmp_path: Path) -> N
 def test_consecutive_billing_periods_are_not_mistaken_for_jobs(tmp_path: Path) -> None:
     ends = HOURS[0] + pd.to_timedelta(np.cumsum(20 + counts(61, 30)), unit="D")
     bands = {f"P{n}": counts(60, seed=n) for n in range(1, 5)}
-    demand = demand_of(tmp_path, {"start": ends[:-1], "end": ends[1:]} | bands)
+    demand = doubtful_demand("amount is ambiguous", tmp_path, {"start": ends[:-1], "end": ends[1:]} | bands)
     assert demand.amounts.sum() == sum(map(sum, bands.values()))
     assert demand.close == {"amount": ("P1,P2,P3,P4", "P1")}
 
@@ -406,7 +425,7 @@ def test_time_option_sets_the_unit_of_numeric_times(tmp_path: Path, arrival: np.
 
 def test_time_option_accepts_a_unit_prefix_only_for_numeric_times(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
-    assert "--time 'seconds:arrival time'" in demand_of(tmp_path, table).doubts[0]
+    assert "--time 'seconds:arrival time'" in doubtful_demand("no time unit", tmp_path, table).doubts[0]
     with pytest.raises(TraceError, match="a unit applies only to plain numbers, but 'at' contains dates"):
         demand_of(tmp_path, {"at": HOURS, "tokens": counts()}, time="days:at")
 

@@ -6,10 +6,9 @@ import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, Demand
-from camac_dra.tables.reading import guess_demand
+from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.utils.errors import TraceError
-from tests.tables.synthetic import counts, event_times_after
+from tests.tables.synthetic import counts, doubtful_demand, event_times_after
 
 HOURS = pd.date_range("2024-03-01", periods=400, freq="h")
 
@@ -20,7 +19,7 @@ def event_times(rows: int = 600, days: int = 20) -> pd.DatetimeIndex:
 
 def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     table.to_csv(folder / "table.csv", index=False)
-    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
+    return read_demand(folder / "table.csv", Columns(**columns))
 
 
 def test_column_with_one_id_per_time_series_is_read_as_the_agent(tmp_path: Path) -> None:
@@ -77,7 +76,9 @@ def test_unknown_numeric_column_beside_a_load_column_makes_the_amount_ambiguous(
     demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "load": counts(), "xq": counts(seed=1)}))
     assert demand.close == {"amount": ("load", "load,xq")}
     others = {name: counts(seed=seed) for seed, name in enumerate(["xa", "xb", "xc"], 1)}
-    demand = demand_of(tmp_path, pd.DataFrame({"time": HOURS, "load": counts(), **others}))
+    demand = doubtful_demand(
+        "amount is ambiguous", tmp_path, pd.DataFrame({"time": HOURS, "load": counts(), **others})
+    )
     assert demand.close == {"amount": ("load,xa,xb,xc", "load")}
 
 
@@ -127,13 +128,18 @@ def test_event_identifiers_and_coordinates_are_not_amounts(tmp_path: Path) -> No
 
 
 def test_unknown_numeric_column_in_an_event_log_is_reported_as_ambiguous(tmp_path: Path) -> None:
-    demand = demand_of(tmp_path, pd.DataFrame({"time": event_times(), "xq": counts(600)}))
+    demand = doubtful_demand(
+        "amount is ambiguous", tmp_path, pd.DataFrame({"time": event_times(), "xq": counts(600)})
+    )
     assert demand.close == {"amount": ("xq", "rows")}
 
 
 def test_choice_between_sum_and_mean_is_reported_as_ambiguous_for_irregular_rows(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": event_times(), "value": np.convolve(counts(601), [1, 1], "valid")})
-    assert {*demand_of(tmp_path, table).close["amount"]} == {"mean:value", "sum:value"}
+    assert {*doubtful_demand("amount is ambiguous", tmp_path, table).close["amount"]} == {
+        "mean:value",
+        "sum:value",
+    }
     assert demand_of(tmp_path, table, amount="sum:value").amounts.sum() == table["value"].sum()
     means = demand_of(tmp_path, table, amount="mean:value")
     assert (np.median(means.amounts), means.close) == (pytest.approx(900, rel=0.1), {})

@@ -1,20 +1,21 @@
 """The conversion of rows to demand: counter resets, jobs without an end, and invalid times."""
 
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 import pandas as pd
 import pytest
 
-from camac_dra.tables import Columns, Demand
-from camac_dra.tables.reading import guess_demand
+from camac_dra.tables import Columns, Demand, read_demand
+from tests.tables.synthetic import doubtful_demand
 
 HOURS = pd.date_range("2024-03-01", periods=400, freq="h")
 
 
-def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
+def demand_of(folder: Path, table: pd.DataFrame, **columns: Any) -> Demand:
     table.to_csv(folder / "table.csv", index=False)
-    return guess_demand(folder / "table.csv", Columns(**columns))  # test_doubts.py has the refusals
+    return read_demand(folder / "table.csv", Columns(**columns))
 
 
 @pytest.mark.slow
@@ -123,7 +124,7 @@ def test_na_and_none_are_valid_agent_names(tmp_path: Path) -> None:
 def test_row_with_a_mistyped_year_is_left_out(tmp_path: Path, year: str, rows: int) -> None:
     times = pd.Series(HOURS[:rows].strftime("%Y-%m-%d %H:%M"))
     times[7] = year + times[7][4:]
-    demand = demand_of(tmp_path, pd.DataFrame({"time": times, "a": 1 + np.arange(rows) % 5}))
+    demand = demand_of(tmp_path, pd.DataFrame({"time": times, "a": 1 + np.arange(rows) % 5}), max_dropped=4)
     assert (len(demand.times), demand.amounts[7, 0, 0]) == (rows, 0.0)
     assert f"1 of {rows} rows has a time far from all others in 'time', such as line 9" in "\n".join(
         demand.notes
@@ -232,7 +233,7 @@ def test_month_end_dates_give_monthly_steps(tmp_path: Path) -> None:
 def test_time_option_accepts_any_numeric_column(tmp_path: Path) -> None:
     event_times = np.append(np.zeros(300), np.sort(np.random.default_rng(0).integers(0, 90_000, 100)))
     table = pd.DataFrame({"x": event_times.astype(int), "user": ["a", "b"] * 200, "n": 2})
-    assert demand_of(tmp_path, table, time="x").amounts.sum() == 800.0
+    assert doubtful_demand("no time unit", tmp_path, table, time="x").amounts.sum() == 800.0
 
 
 def test_times_of_day_without_dates_roll_over_at_midnight(tmp_path: Path) -> None:
@@ -280,7 +281,7 @@ def rides() -> pd.DataFrame:
 def test_columns_that_add_up_to_a_total_are_the_agents(tmp_path: Path) -> None:
     table = rides()
     table["cnt"] = table["guests"] + table["members"]
-    demand = demand_of(tmp_path, table)
+    demand = doubtful_demand("amount is ambiguous", tmp_path, table)
     assert (demand.agents, demand.amounts.sum()) == (["guests", "members"], table["cnt"].sum())
 
 
@@ -302,7 +303,7 @@ def test_agent_id_column_with_values_1_to_24_is_read_as_agents_rather_than_hours
     table = pd.DataFrame({"Date": event_times.date, "Call Time": event_times.time, "place": "a"})
     table["Agent ID"] = rng.integers(1, 25, len(table))
     table.loc[::2, "place"] = "b"
-    demand = demand_of(tmp_path, table.assign(seats=2))
+    demand = doubtful_demand("runtime or end", tmp_path, table.assign(seats=2))
     assert (len(demand.agents), demand.step_seconds) == (24, 3600.0)
     assert demand.times[0] == f"{event_times.min().floor('h'):%Y-%m-%dT%H:%M:%S}"
 
@@ -369,7 +370,11 @@ def test_appliances_with_very_different_power_levels_are_read_as_agents(tmp_path
     when = np.sort(rng.uniform(1.71e9, 1.7102e9, 900))
     watts = np.tile([900, 200, 3000], 300) + rng.integers(-40, 40, 900)
     table = pd.DataFrame({"thing": names, "state": watts, "time": pd.to_datetime(when, unit="s")})
-    assert demand_of(tmp_path, table.sort_values("thing")).agents == ["car", "oven", "pump"]
+    assert doubtful_demand("amount is ambiguous", tmp_path, table.sort_values("thing")).agents == [
+        "car",
+        "oven",
+        "pump",
+    ]
 
 
 def test_quarters_are_read_as_steps(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 import csv
 import io
 import re
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 
@@ -281,16 +282,19 @@ def reformatted(name: str, way: str) -> bytes:
 @pytest.mark.parametrize(
     "way", ["capitals", "lower case", "columns reversed", "newest first", "dates with points", "Unicode text"]
 )
-@pytest.mark.parametrize("name", [name for name in EXPECTED if name not in OPTIONS])
+@pytest.mark.parametrize("name", EXPECTED)
 def test_reformatted_sample_gives_the_same_demand(tmp_path: Path, name: str, way: str) -> None:
     (path := tmp_path / "table.csv").write_bytes(reformatted(name, way))
     expected = EXPECTED[name]
+    columns = OPTIONS.get(name, Columns())
+    if name in OPTIONS and way == "capitals":
+        columns = Columns(time="seconds:CREATION_TIME", amount="sum:CPU_MILLI")
     try:
-        demand = read_demand(path)
+        demand = read_demand(path, columns)
     except TraceError as error:  # in a tab-separated file, 14.131 is ambiguous
         assert way == "Unicode text"
         assert "Pass --decimal" in str(error)
-        demand = read_demand(path, Columns(decimal="."))
+        demand = read_demand(path, replace(columns, decimal="."))
     assert (demand.times[0], len(demand.times)) == (expected.first, expected.steps)
     assert sorted(map(str.casefold, demand.agents)) == expected.agents.casefold().split(",")
     np.testing.assert_allclose(demand.amounts.sum(), expected.total, atol=1e-3)

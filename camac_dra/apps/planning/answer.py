@@ -191,7 +191,10 @@ def plan_resource(
 
 
 def _billing_periods_per_year(case: Case, resource: str, question: Question) -> float:
-    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost."""
+    """Return the number of billing periods in a year, for converting ``--cost`` to a yearly cost.
+
+    A held resource is billed per hour. A consumed one is billed per step, or per the period in its unit.
+    """
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR

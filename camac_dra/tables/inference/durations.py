@@ -15,6 +15,7 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import combined, gaps_within
 from camac_dra.tables.inference.ranks import DURATION
 from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.io.files import MAX_STRAY_LINES
 from camac_dra.tables.table import Table
 from camac_dra.utils import shell
 
@@ -24,7 +25,8 @@ _MIN_FILLED = 0.8  # share of the rows that must have a duration
 _MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
 _ONE_GAP = 0.1  # relative tolerance for a duration that equals the gap between rows
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
-_MAX_MINUTES = 14 * 24 * 60  # two weeks; plain durations beyond it are seconds
+_MAX_MINUTES = 14 * 24 * 60  # two weeks
+_MAX_LONG_SHARE = 0.01  # of plain durations beyond that; if more are, they are seconds
 _SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
@@ -68,7 +70,8 @@ def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequ
     if lengths:
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
-        if not (in_days or roles.unit) and _may_be_minutes(column, table.column(when.names[0])):
+        is_plain = column.kind is Kind.NUMBER and not (roles.unit or unit_of_time(column.name, 0.0))
+        if is_plain and when.dates and (in_days or _may_be_minutes(column.rows())):
             table.doubt(unit_doubt(column.name, when.names))
         return in_seconds(column, roles.unit or (DAY if in_days else when.unit)) / when.unit, [column.name]
     return when.durations, when.end
@@ -80,13 +83,10 @@ def unit_doubt(name: str, time_columns: Sequence[str]) -> str:
     return f"{name!r} has no time unit. Pass --time {option}, or the same with minutes, hours or days"
 
 
-def _may_be_minutes(durations: Column, times: Column) -> bool:
-    """Return whether durations beside written dates have no unit, and are too small to rule out minutes."""
-    plain = durations.kind is Kind.NUMBER and not unit_of_time(durations.name, 0.0)
-    small = (
-        plain and np.nanmedian(durations.rows()) <= DAY / 60.0 and np.nanmax(durations.values) <= _MAX_MINUTES
-    )
-    return bool(small and times.kind is Kind.TIME)
+def _may_be_minutes(durations: np.ndarray) -> bool:
+    """Return whether durations (J,) are too small to rule out minutes. A few long ones prove nothing."""
+    strays = max(MAX_STRAY_LINES, _MAX_LONG_SHARE * len(durations))
+    return bool(np.nanmedian(durations) <= DAY / 60.0 and (durations > _MAX_MINUTES).sum() <= strays)
 
 
 def time_limit(

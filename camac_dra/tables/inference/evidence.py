@@ -258,7 +258,7 @@ class Sample:
         return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
-        """Return whether a column stays constant within each day."""
+        """Return whether a column stays constant within each day; false if the times are plain dates."""
         return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property

@@ -247,7 +247,10 @@ def _drop_resource(roles: Roles) -> None:
 
 
 def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
-    """Return the confidence, from 0 to 1, that the rows are periodic measurements rather than events."""
+    """Return the confidence, from 0 to 1, that the rows are periodic measurements rather than events.
+
+    The signs are even intervals, values that persist, and one row per time in each series (``keyed``).
+    """
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
     )

@@ -252,7 +252,10 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
-    """Return a column's values as numbers (J,) if it holds one field of a date, or None if it does not."""
+    """Return a column's values as numbers (J,) if it holds one field of a date, or None if it does not.
+
+    ``part`` is "year", "quarter", "month", "week" or "day". The heading or the range of values reveals it.
+    """
     first, last = _PARTS[part]
     named = column.has_topic(part)
     if column.kind is Kind.NAME and part == "month" and column.distinct <= 2 * last:

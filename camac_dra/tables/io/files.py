@@ -22,7 +22,7 @@ from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 _HEAD_BYTES = 2**24
 _HEAD_LINES = 20
 _MAX_RAGGED_SHARE = 0.2  # of the lines, with the wrong number of cells
-_MAX_STRAY_LINES = 2  # with more, the file probably omits or adds empty cells at the ends of its lines
+MAX_STRAY_LINES = 2  # unreadable lines that any table may have; more have a common cause
 _CHUNK = 2**20  # bytes
 _ENCODED_TEXT = pa.dictionary(pa.int32(), pa.string())
 
@@ -120,7 +120,7 @@ def _parse_delimited(name: str, text: bytes, layout: TextLayout, notes: list[str
     """Parse delimited text into cells, skipping lines with the wrong number of cells."""
     width = len(layout.names)
     columns, lines, ragged = _parse_rows(name, text, layout, pad=False)
-    if len(ragged) > _MAX_STRAY_LINES:
+    if len(ragged) > MAX_STRAY_LINES:
         columns, lines, ragged = _parse_rows(name, text, layout, pad=True)
     losses = dict[str, float]()
     if ragged:
@@ -129,7 +129,7 @@ def _parse_delimited(name: str, text: bytes, layout: TextLayout, notes: list[str
         if len(ragged) > _MAX_RAGGED_SHARE * (len(lines) + len(ragged)):
             raise TraceError(f"{name}: {problem}. Each line must have one cell per heading")
         notes.append(f"{problem}: left out.")
-        if (inner := np.count_nonzero(ragged < lines[-1])) > _MAX_STRAY_LINES:  # the others are footnotes
+        if (inner := np.count_nonzero(ragged < lines[-1])) > MAX_STRAY_LINES:  # the others are footnotes
             losses[problem] = inner / (len(lines) + inner)
     notes += layout.notes
     return Cells(layout.names, columns, layout.separator, notes, {}, lambda row: f"line {lines[row]}", losses)

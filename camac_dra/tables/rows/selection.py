@@ -5,7 +5,6 @@ Shapes: J rows, A amount columns.
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from functools import partial
 
 import numpy as np
 import pandas as pd
@@ -20,9 +19,10 @@ from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import TimeCandidate
 from camac_dra.tables.rows.counters import increases, is_counter
-from camac_dra.tables.table import MAX_STRAYS, Table
+from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
+_ROUNDED_TOTAL = 1e-3  # relative tolerance
 _FEW_SIZES = 20  # up to this many distinct amounts, or columns, count as few
 _RELATIVE_TOLERANCE = 0.1  # for durations and totals that count as equal
 _MAX_WRONG_SHARE = 0.01  # largest share of rows that may have a wrong time
@@ -93,24 +93,24 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     jobs = are_jobs(roles, durations, end)
     runtimes = durations if jobs and are_held(roles) and not roles.sessions else None
     amounts = _read_amounts(roles, table)
-    stakes = np.nansum(amounts, axis=1) if runtimes is None else _work(roles, amounts, runtimes)
-    leave_out = partial(table.leave_out, is_work=runtimes is not None)
-    leave_out(~usable, "no time in", times, option="--time COLUMN", stakes=stakes)
+    row_demand = _row_demand(roles, np.where(table.records()[:, None], amounts, np.nan), runtimes)
+    _weigh_timeless(roles, table, amounts, runtimes, end)
+    table.leave_out(~usable, "no time in", times, option="--time COLUMN", row_demand=row_demand)
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
             option = f"--{role} COLUMN or --{role} none"
-            leave_out((column.codes < 0) & usable, "no", column, option=option, stakes=stakes)
+            table.leave_out((column.codes < 0) & usable, "no", column, option=option, row_demand=row_demand)
             usable &= column.codes >= 0
     agent, resource = (
         one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource)
     )
     empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
-    leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
+    table.leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
     usable &= np.isfinite(amounts).any(axis=1)
-    if runtimes is not None and (unknown := usable & np.isnan(runtimes)).sum() > MAX_STRAYS:
+    if runtimes is not None and (unknown := usable & np.isnan(runtimes)).any():
         problem = f"{unknown.sum():,} of {len(unknown):,} rows have no usable duration in {abridge(end)}"
-        table.losses[problem] = float(unknown.mean())
+        table.count_unknown_loss(problem, unknown)
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
     if runtimes is not None and far.any():
@@ -119,14 +119,14 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
         lead = when.times.clip(others.min(), others.max()) - when.times
         genuine = (table.runtime is not None) | ((lead > 0.0) & (lead < runtimes))
         far &= ~(genuine & (np.abs(lead) * when.unit < _LONGEST_STAY))
-    leave_out(far, "a time far from all others in", times, stakes=stakes)
+    table.leave_out(far, "a time far from all others in", times, row_demand=row_demand)
     usable &= ~far
     # Each request for units counts: a long job is no summary, and the jobs of an array are no duplicates.
     requests = table.runtime is not None or (
         (jobs or not roles.readings) and any(one.has_topic("held") for one in roles.amounts)
     )
     summed = usable & _summary_rows(when, usable) & (not requests)
-    leave_out(summed, "a time span that suggests a summary row in", times)
+    table.leave_out(summed, "a time span that suggests a summary row in", times)
     rows = Rows(when.times, agent, resource, amounts, durations, end, jobs=jobs, sessions=roles.sessions)
     if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
@@ -147,10 +147,41 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
-def _work(roles: Roles, sizes: np.ndarray, durations: np.ndarray) -> np.ndarray:
-    """Return each job's share (J,) of the known work, summed over the resources of its ``sizes`` (J, A)."""
+def _weigh_timeless(
+    roles: Roles, table: Table, amounts: np.ndarray, runtimes: np.ndarray | None, end: Sequence[str]
+) -> None:
+    """Add the demand of `Table.timeless` to the losses, given the other rows' amounts (J, A) and runtimes."""
+    if table.timeless is None:
+        return
+    problem, lost = table.timeless
+
+    def extended(values: np.ndarray, name: str) -> np.ndarray:
+        """Append the lost rows' cells in the unit of ``values``, or the mean if no column has them."""
+        total = np.nansum(values[np.isfinite(values)])
+        if name not in lost or name not in {one.name for one in table.columns}:
+            return np.append(values, np.full(len(lost), total / len(values)))
+        unit = total / (np.nansum(table.column(name).rows()[np.isfinite(values)]) or 1.0)
+        return np.append(values, unit * lost[name].clip(0.0))
+
+    sizes = np.stack(
+        [extended(own, one.name) for own, one in zip(amounts.T, roles.amounts, strict=True)], axis=1
+    )
+    runtime = end[0] if len(end) == 1 and end != roles.when.end else ""
+    demand = _row_demand(roles, sizes, None if runtimes is None else extended(runtimes, runtime))
+    table.losses[problem] = demand[len(amounts) :].sum() / (demand.sum() or 1.0)
+
+
+def _row_demand(roles: Roles, sizes: np.ndarray, durations: np.ndarray | None) -> np.ndarray:
+    """Return each row's demand (J,) over all its ``sizes`` (J, A); for a job, its share of the known work.
+
+    A row that is the sum of all others has none.
+    """
+    sizes = np.nan_to_num(sizes)
+    sizes[np.isclose(sizes, sizes.sum(axis=0) / 2, rtol=_ROUNDED_TOTAL).all(axis=1, where=sizes > 0.0)] = 0.0
+    if durations is None:
+        return np.asarray(sizes.sum(axis=1))
     is_work = [unit_time(one.name) is not None for one in roles.amounts]  # as GPU-hours are
-    work = np.nan_to_num(sizes) * np.where(is_work, 1.0, np.nan_to_num(durations, posinf=0.0)[:, None])
+    work = sizes * np.where(is_work, 1.0, np.nan_to_num(durations, posinf=0.0)[:, None])
     return np.asarray(work @ (1.0 / np.where(work.any(axis=0), work.sum(axis=0), np.inf)))
 
 
@@ -158,7 +189,6 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
     of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
-    cells, weight = np.ones(len(amounts), bool), 1.0 / len(roles.amounts)
     for place, column in enumerate(roles.amounts):
         table.check_unambiguous(column)
         values = column.rows()
@@ -167,7 +197,8 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
             (values < 0, "a negative"),
             (values > MAX_AMOUNT, f"more than {MAX_AMOUNT:g} in"),
         ):
-            table.leave_out(wrong, what, column, option="--amount COLUMN", stakes=cells, weight=weight)
+            problem = table.leave_out(wrong, what, column, option="--amount COLUMN")
+            table.count_unknown_loss(problem, wrong, 1.0 / len(roles.amounts))
         amounts[:, place] = np.where((values >= 0) & (values <= MAX_AMOUNT), values, np.nan)
         if of_agents:  # in the unit of the first
             amounts[:, place] *= (column.unit or 1.0) / (roles.amounts[0].unit or 1.0)
