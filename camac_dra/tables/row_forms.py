@@ -18,6 +18,7 @@ import numpy as np
 from camac_dra.tables.cells.headings import is_code, is_submission, unit_of_time, unit_time, words
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.columns import Kind
 from camac_dra.tables.inference.durations import are_held, names_held_units, unit_doubt
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
@@ -79,12 +80,18 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
 
 def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
     """Return whether the rows request units such as GPUs, without saying for how long."""
-    if roles.how or rows.counted or grid.form in LASTING or not names_held_units(roles):
+    if roles.how or rows.counted or grid.form in LASTING:
         return False
     has_job_ids = any(
-        "job" in words(one.name) and one.distinct == len(one.codes) and is_code(one.name)
+        "job" in words(one.name)
+        and one.distinct == len(one.codes)
+        and (is_code(one.name) or one.kind is Kind.NAME)
         for one in table.columns
     )
+    if not names_held_units(roles):
+        return (
+            has_job_ids and is_submission(roles.when.names[0]) and rows.durations is None and are_held(roles)
+        )
     begin = roles.when.has_topic("start") and not roles.readings
     requests = has_job_ids or begin or is_submission(roles.when.names[0])
     return grid.form is Form.EVENTS or (requests and rows.durations is None)

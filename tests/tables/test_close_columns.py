@@ -7,7 +7,7 @@ import pandas as pd
 import pytest
 
 from camac_dra.utils.errors import TraceError
-from tests.tables.synthetic import counts
+from tests.tables.synthetic import counts, doubtful_demand
 from tests.tables.test_roles import HOURS, demand_of, event_times
 
 DAYS = pd.date_range("2024-01-01", periods=200)
@@ -51,7 +51,7 @@ def test_two_end_time_columns_are_merged_if_each_row_fills_only_one(tmp_path: Pa
 def test_default_demand_is_the_number_of_running_jobs_rather_than_their_average_memory(
     tmp_path: Path,
 ) -> None:
-    demand = demand_of(tmp_path, jobs().assign(avg_mem=counts(seed=4)))
+    demand = doubtful_demand("amount is ambiguous", tmp_path, jobs().assign(avg_mem=counts(seed=4)))
     assert (demand.resources, demand.close) == (["units"], {"amount": ("held:rows", "avg_mem")})
 
 
@@ -66,7 +66,9 @@ def test_orders_get_a_duration_only_when_the_time_option_names_an_end_column(tmp
 
 
 def test_reader_offers_to_count_rows_when_it_is_unsure_of_the_end_time_column(tmp_path: Path) -> None:
-    assert demand_of(tmp_path, orders(seen=9)).close == {"amount": ("held:rows", "rows")}
+    assert doubtful_demand("amount is ambiguous", tmp_path, orders(seen=9)).close == {
+        "amount": ("held:rows", "rows")
+    }
     assert not demand_of(tmp_path, orders(closed=9)).close
 
 
@@ -86,7 +88,7 @@ def test_metric_with_the_shortest_heading_is_read_as_the_demand_by_default(tmp_p
     kinds = ("beds", "icu_beds", "rooms", "icu_rooms", "seats", "machines")
     names = [*(f"adult_and_paediatric_{kind}_occupied" for kind in kinds), "beds_used"]
     table = sites(*names)
-    demand = demand_of(tmp_path, table)
+    demand = doubtful_demand("amount is ambiguous", tmp_path, table)
     assert demand.close == {"amount": ("beds_used", "3,4,5,6,7,8,9")}
     assert demand_of(tmp_path, table, amount=demand.close["amount"][1]).resources == names
 

@@ -56,6 +56,39 @@ def test_jobs_without_runtimes_are_refused(grain: str, time: str, extra: dict[st
     assert read(table, amount="sum:gpus").amounts.sum() == table["gpus"].sum()
 
 
+@pytest.mark.parametrize("form", ["start without end", "devices", "daily"])
+def test_other_logs_without_runtimes_are_refused(form: str) -> None:
+    table = jobs(grain="D" if form == "daily" else "min")
+    if form == "start without end":
+        table["start_time"] = table["submit_time"] + pd.to_timedelta(np.arange(600) % 50 + 1, unit="min")
+    elif form == "devices":
+        table = table.rename(columns={"gpus": "devices"})
+    else:
+        table = table.rename(columns={"submit_time": "date", "job_id": "job"})
+        table["job"] = "j" + table["job"].astype(str)
+    with pytest.raises(TraceError, match="runtime or end"):
+        read(table)
+
+
+@pytest.mark.parametrize(
+    ("heading", "unit", "hour"), [("Laufzeit", "minutes", 60), ("duration", "milliseconds", 3.6e6)]
+)
+def test_other_runtimes_need_only_their_unit(heading: str, unit: str, hour: float) -> None:
+    hours = np.arange(600) % 7 + 1
+    table = jobs().assign(**{heading: hours * hour})
+    with pytest.raises(TraceError, match="has no time unit"):
+        read(table)
+    demand = read(table, time=f"{unit}:submit_time")
+    assert demand.jobs is not None
+    np.testing.assert_allclose(demand.jobs.runtime, 3600 * hours)
+
+
+def test_readings_just_below_zero_are_no_loss() -> None:
+    table = daily()
+    table.loc[::10, "gpu_hours"] = -0.01
+    assert read(table).amounts.sum() == table["gpu_hours"].clip(0).sum()
+
+
 def test_readings_of_gpus_need_no_runtime() -> None:
     table = daily().rename(columns={"date": "period_start", "gpu_hours": "gpus"})
     assert read(table).amounts.sum() == table["gpus"].sum()
@@ -151,9 +184,10 @@ def test_unusable_rows_cost_little_or_are_refused_with_a_sufficient_limit(seed: 
     assert read(table, max_dropped=limit).amounts.sum() == kept
 
 
-def test_jobs_without_a_usable_runtime_count_as_unusable() -> None:
+@pytest.mark.parametrize("cell", [None, -1])
+def test_jobs_without_a_usable_runtime_count_as_unusable(cell: int | None) -> None:
     with pytest.raises(TraceError, match="60 of 600 rows have no usable duration in runtime_hours"):
-        read(jobs().assign(runtime_hours=[None, *range(1, 10)] * 60))
+        read(jobs().assign(runtime_hours=[cell, *range(1, 10)] * 60))
 
 
 def test_lines_with_too_many_cells_count_as_unusable() -> None:
@@ -199,12 +233,16 @@ def test_one_refusal_lists_all_doubts_and_one_more_command_settles_them() -> Non
     assert demand.jobs.runtime.tolist() == [3 * 3600.0] * 135
 
 
-@pytest.mark.parametrize(("time", "is_autumn"), [("2024-10-27 02:00", True), ("2024-10-23 14:00", False)])
+@pytest.mark.parametrize(
+    ("time", "is_autumn"),
+    [("2024-10-27 02:00", True), ("2024-10-31 23:00", True), ("2024-10-23 14:00", False)],
+)
 def test_only_the_hour_that_repeats_in_autumn_may_have_two_prices(time: str, is_autumn: bool) -> None:
     times = pd.date_range("2024-10-20", periods=300, freq="h").append(pd.DatetimeIndex([time]))
     pd.DataFrame({"time": times, "price": range(301)}).to_csv("p.csv", index=False)
     if is_autumn:
-        assert read_prices(PriceOptions("p.csv"), ["gpus"]).series[0].values[170] == (170 + 300) / 2
+        row = times.tolist().index(pd.Timestamp(time))
+        assert read_prices(PriceOptions("p.csv"), ["gpus"]).series[0].values[row] == (row + 300) / 2
     else:
         with pytest.raises(TraceError, match="conflicting prices"):
             read_prices(PriceOptions("p.csv"), ["gpus"])

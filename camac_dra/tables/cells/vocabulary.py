@@ -90,11 +90,11 @@ WORDS = {
     "statistic": "avg ave average mean median peak sum",
     "share": "rate ratio share pct perc percent* % anteil taux tasa taxa wind* rain* snow* cloud* sun* *率",
     "length": """*time timelimit timeraw duration dur *dauer* duree duracion duracao durata duur elapsed
-        latency wait* delay los stay tiempo temps""",
+        latency wait* delay los stay tiempo temps *laufzeit*""",
     "unit of time": """s sec secs second* sek* ms msec* millisecond* mins minute* minuto* h hrs hours horas
         stunden days dias nights""",
     "run": """run runtime elapsed exec* wall* duration dur *dauer* duree duracion duracao durata duur los stay
-        *talk* handl*""",
+        *talk* handl* *laufzeit*""",
     "waiting": "wait* delay queue* latency response answer idle turnaround lead inactiv*",
     "code": """id ids uid gid pid uuid key code cod codigo sk pk zip* postal postcode plz cep fips phone lat
         latitud* lon lng long longitud* coord* version port *port sport dport protocol ean idx index

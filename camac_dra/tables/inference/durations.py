@@ -9,7 +9,7 @@ from collections.abc import Sequence
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
+from camac_dra.tables.cells.headings import has_topic, is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import combined, gaps_within
@@ -27,6 +27,7 @@ _ONE_GAP = 0.1  # relative tolerance for a duration that equals the gap between 
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
 _MAX_MINUTES = 14 * 24 * 60  # two weeks
 _MAX_LONG_SHARE = 0.01  # of plain durations beyond that; if more are, they are seconds
+_MAX_USUAL = 30 * DAY  # a larger median is unlikely to be in seconds
 _SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
@@ -62,6 +63,12 @@ def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequ
         clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
         queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
         lengths = run if clocks or (queued and not roles.ends) else []
+        if (
+            queued
+            and not (run or roles.ends)
+            and all(has_topic(name, "start") > has_topic(name, "end") for name in when.end)
+        ):
+            return None, ()  # from submission to start is only the wait
         if queued and waits and not run:
             ran = when.durations - np.nan_to_num(in_seconds(waits[0], when.unit)) / when.unit
             return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
@@ -71,22 +78,24 @@ def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequ
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
         is_plain = column.kind is Kind.NUMBER and not (roles.unit or unit_of_time(column.name, 0.0))
-        if is_plain and when.dates and (in_days or _may_be_minutes(column.rows())):
+        if is_plain and when.dates and (in_days or _may_not_be_seconds(column.rows())):
             table.doubt(unit_doubt(column.name, when.names))
-        return in_seconds(column, roles.unit or (DAY if in_days else when.unit)) / when.unit, [column.name]
+        seconds = in_seconds(column, roles.unit or (DAY if in_days else when.unit))
+        return np.where(seconds < 0.0, np.nan, seconds) / when.unit, [column.name]
     return when.durations, when.end
 
 
 def unit_doubt(name: str, time_columns: Sequence[str]) -> str:
     """Return the doubt about a column of times or durations without a unit."""
     option = shell.quote(f"seconds:{','.join(time_columns)}")
-    return f"{name!r} has no time unit. Pass --time {option}, or the same with minutes, hours or days"
+    return f"{name!r} has no time unit. Pass --time {option}, or the same with a unit such as minutes or days"
 
 
-def _may_be_minutes(durations: np.ndarray) -> bool:
-    """Return whether durations (J,) are too small to rule out minutes. A few long ones prove nothing."""
+def _may_not_be_seconds(durations: np.ndarray) -> bool:
+    """Return whether durations (J,) may be minutes, despite a few long ones, or milliseconds."""
     strays = max(MAX_STRAY_LINES, _MAX_LONG_SHARE * len(durations))
-    return bool(np.nanmedian(durations) <= DAY / 60.0 and (durations > _MAX_MINUTES).sum() <= strays)
+    usual = np.nanmedian(durations)
+    return bool(usual > _MAX_USUAL or (usual <= DAY / 60.0 and (durations > _MAX_MINUTES).sum() <= strays))
 
 
 def time_limit(

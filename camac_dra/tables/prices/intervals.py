@@ -24,7 +24,7 @@ _REGULAR = 0.6  # a table is regular if this share of its rows is one step apart
 _MIN_ROWS = 8  # rows needed to detect a step
 _GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
 _MAX_REPEATED_SHARE = 0.02  # of the rows; with more repeated times, a table holds several series
-_AUTUMN = (4, 10, 11)  # months in which clocks go back, early on a Sunday
+_AUTUMN = (4, 10, 11)  # months in which clocks go back
 
 
 def build_series(
@@ -114,7 +114,8 @@ def _check_repeats(
     conflicts = np.flatnonzero((np.diff(times) == 0.0) & (np.diff(values) != 0.0))
     if len(conflicts) and stamps.dated and not stamps.unix:
         dates = dates_of(wall_clock(times[conflicts], stamps.zone))
-        if (dates.month.isin(_AUTUMN) & (dates.day_of_week == 6) & (dates.hour < 4)).all():
+        at_midnight = dates.day_of_week.isin((3, 5)) & (dates.hour == 23)  # as in Egypt and Chile
+        if (dates.month.isin(_AUTUMN) & (at_midnight | (dates.day_of_week == 6) & (dates.hour < 4))).all():
             table.notes.append("The two prices of the hour that repeats in autumn are averaged.")
             return
     if not len(conflicts):

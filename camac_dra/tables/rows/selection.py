@@ -23,6 +23,7 @@ from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
 _ROUNDED_TOTAL = 1e-3  # relative tolerance
+_NOISE = 0.01  # of the mean amount; a smaller negative reading is a meter's 0
 _FEW_SIZES = 20  # up to this many distinct amounts, or columns, count as few
 _RELATIVE_TOLERANCE = 0.1  # for durations and totals that count as equal
 _MAX_WRONG_SHARE = 0.01  # largest share of rows that may have a wrong time
@@ -192,13 +193,14 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     for place, column in enumerate(roles.amounts):
         table.check_unambiguous(column)
         values = column.rows()
+        is_noise = np.abs(values) < min(_NOISE * np.nan_to_num(values).clip(0.0).mean(), 1.0)  # -1 is a code
         for wrong, what in (
             (np.isnan(values) & (column.codes >= 0), "no number in"),
             (values < 0, "a negative"),
             (values > MAX_AMOUNT, f"more than {MAX_AMOUNT:g} in"),
         ):
             problem = table.leave_out(wrong, what, column, option="--amount COLUMN")
-            table.count_unknown_loss(problem, wrong, 1.0 / len(roles.amounts))
+            table.count_unknown_loss(problem, wrong & ~is_noise, 1.0 / len(roles.amounts))
         amounts[:, place] = np.where((values >= 0) & (values <= MAX_AMOUNT), values, np.nan)
         if of_agents:  # in the unit of the first
             amounts[:, place] *= (column.unit or 1.0) / (roles.amounts[0].unit or 1.0)
