@@ -76,8 +76,8 @@ class Table:
         problem = table.leave_out(timeless, "no time in", times[0])
         if (lost := timeless & table.records()).any():
             numbers = [one for one in table.columns if one.kind in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH)]
-            cells = {one.name: one.rows()[lost] for one in numbers}
-            table.timeless = problem, pd.DataFrame(cells, table.lines[lost])
+            values = {one.name: one.rows()[lost] for one in numbers}
+            table.timeless = problem, pd.DataFrame(values, table.lines[lost])
         return table.only(~timeless)
 
     def records(self) -> np.ndarray:
