@@ -1,11 +1,13 @@
 """The flags that describe a table of orders, and the notes on the screen and in the reports."""
 
 import json
+import pickle
 import re
 from datetime import date
 from pathlib import Path
 
 import pytest
+from pydantic import BaseModel
 
 from camac_dra.cli.data import with_data
 from camac_dra.environment.dynamics_api import dynamics_class
@@ -15,6 +17,7 @@ from camac_dra.models.policy_loading import saved_config
 from camac_dra.run import main
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import TraceError
+from camac_dra.utils.schema.traces import DynamicsConfig
 
 DATA = ["--config", "job_shop", "--data", "orders.csv", "--columns", "order=Part,time=Span, net"]
 
@@ -187,6 +190,16 @@ def test_storage_finds_an_old_run_before_its_table_is_refused(scenario, monkeypa
         assert main([*command, *words]) == 2
         assert message in capsys.readouterr().err
     assert len(list(Path("kept").iterdir())) == 1
+
+
+def test_a_pickled_problem_keeps_its_reading(monkeypatch):
+    Path("lots.csv").write_text("order,machine,time,Status\nA,saw,5,Done\nB,saw,3,\n")
+    problem = with_data(build_config("job_shop"), "lots.csv", {}, trains=True).environment
+    assert times(pickle.loads(pickle.dumps(problem))) == [3.0]
+    with monkeypatch.context() as released:
+        released.setattr(DynamicsConfig, "__getstate__", BaseModel.__getstate__)
+        stored = pickle.dumps(problem)
+    assert times(pickle.loads(stored)) == [5.0, 3.0]
 
 
 def test_the_calendar_holds_for_training_and_test():

@@ -355,7 +355,7 @@ dynamics.called_by_users("choose_instances")
 dynamics.passed_by_library(
     "__init__ begin draw offer settle settle_in_place plan features figures redefined_metrics cut_off_share "
     "elapsed is_finished schedules useful clock options_of score_metric data_sizes room_for_data "
-    "steps_needed evaluation_batches data_options select_data unused_options data_notes"
+    "steps_needed evaluation_batches data_options select_data unused_options data_notes check_data"
 )
 dynamics.override(
     "begin draw offer settle features figures redefined_metrics cut_off_share elapsed clock data_sizes "
@@ -374,6 +374,7 @@ dynamics.override("score_metric", lambda one: task_for(config_of(one)).curves())
 dynamics.override("data_options select_data", given_data)
 dynamics.override("unused_options", lambda one: given_data(taking_data(one)))
 dynamics.override("data_notes", lambda one: print_data_notes(config_of(one), trains=True))
+dynamics.override("check_data", lambda one: task_for(config_of(one)).check_new_run())
 dynamics.needs_ray("has_uneven_returns")
 declare("closing_advice", ("Next", "evaluate --advised"), prints_advice)
 declare("has_patience", True, accepts_patience)

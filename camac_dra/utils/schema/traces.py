@@ -10,6 +10,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
+from camac_dra.migrations.settings import pin_reading_version
 from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.schema.base import (
     DOTTED,
@@ -24,7 +25,7 @@ from camac_dra.utils.schema.base import (
     setting,
 )
 from camac_dra.utils.schema.conditions import If
-from camac_dra.utils.schema.scenarios import KINDS, ScenarioTraits, declared_traits
+from camac_dra.utils.schema.scenarios import CURRENT_READING, KINDS, READING, ScenarioTraits, declared_traits
 
 _DAY_MINUTES = 1440
 _OWN_SECTION = ("synthetic", "replay", "sessions")
@@ -416,6 +417,15 @@ class DynamicsConfig(Section):
         """Record the traits of a custom class, which imports it unless they are recorded already."""
         object.__setattr__(self, "traits", self.known_traits if re.fullmatch(DOTTED, self.kind) else None)
         return {}
+
+    def __getstate__(self) -> dict[Any, Any]:
+        return super().__getstate__() | {READING: CURRENT_READING}
+
+    def __setstate__(self, state: dict[Any, Any]) -> None:
+        """Restore a pickle, as in RLlib's checkpoints. One without the mark keeps its reading of orders."""
+        super().__setstate__(state)
+        if READING not in state:
+            pin_reading_version({"environment": {"dynamics": {"options": self.options}}}, 1)
 
     @property
     def known_traits(self) -> ScenarioTraits | None:
