@@ -141,7 +141,10 @@ class ConflictResolver(Resolver):
         """
         capacity = self._step_capacity or self._capacity
         if isinstance(capacity, Mapping):
-            return float(capacity[check_one_of("resource", conflicts[0][1], capacity, ResourceError)])
+            resource = conflicts[0][1]
+            if resource not in capacity:  # the check takes time in proportion to the resources
+                check_one_of("resource", resource, capacity, ResourceError)
+            return float(capacity[resource])
         return float(max(claim[2] for claim in conflicts) if capacity is None else capacity)
 
     @property
