@@ -118,11 +118,7 @@ def _read_long_table(path: str | Path, columns: Columns) -> Table:
 
 
 def _infer_checked_roles(table: Table, overrides: RoleOverrides) -> Roles:
-    """Choose the time, agent, resource and amount columns, and check that the choice is usable.
-
-    Raises:
-        TraceError: there are too many agents, or Slurm's ``sacct`` truncated the only amount column.
-    """
+    """Choose the columns' roles; raise `TraceError` for too many agents, or truncated ``sacct`` amounts."""
     if overrides.agent is None:
         _check_agents(
             table.name, [one for one in table.columns if one.kind is Kind.NAME and names_agents(one)]
@@ -256,12 +252,9 @@ def _offer_row_count(roles: Roles, table: Table, end: Sequence[str]) -> None:
 def _apply_kind_and_quota(
     roles: Roles, table: Table, overrides: RoleOverrides
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
-    """Apply the ``--kind`` and ``--quotas`` options, each of which may name a column of the table.
+    """Split each team into one agent per ``--kind`` of work, such as "maps / batch", and read ``--quotas``.
 
-    The ``--kind`` column splits each team into one agent per kind of work. For example, the team "maps" may
-    become the agents "maps / batch" and "maps / serving".
-
-    Return the quotas, and a mapping from each new agent's name to its (team, kind of work).
+    Return the quotas, and the (team, kind of work) of each new agent.
     """
     kind = table.column(overrides.kind) if overrides.kind else None
     parts = dict[str, tuple[str, str]]()

@@ -316,12 +316,9 @@ class Amounts:
                     self.ranks[column] = _DUPLICATE
 
     def _add_similar_columns(self, agents: Sequence[Column]) -> list[Column]:
-        """Return the columns in ``agents``, plus lower-ranked columns that appear to be agents too.
+        """Return ``agents``, plus lower-ranked columns with a similar mean, or zeros under a plain heading.
 
-        This applies to tables with one column per agent. An agent's column can get a low rank by mistake if
-        its demand is constant, or if its heading is misleading ("Port" suggests an identifier). Such a column
-        is added if its mean is similar to the means of the ``agents`` columns. A column of zeros is added if
-        its heading has no recognized meaning.
+        An agent's column ranks low if its demand is constant, or its heading misleads, as "Port" does.
         """
         if self._confirmed or sum(by_heading(one) == UNKNOWN for one in agents) < max(1, len(agents) / 2):
             return list(agents)
@@ -426,11 +423,9 @@ def _small_counts(columns: Sequence[Column]) -> list[Column]:
 
 
 def _find_variants(columns: Sequence[Column]) -> list[Column]:
-    """Return the columns that are variants of other columns, such as their seasonally adjusted versions.
+    """Return variants of other columns, such as "North adjusted" beside "North", if each has one.
 
-    For example, given "North", "South", "North adjusted" and "South adjusted", return the last two. Each
-    variant must have about the same mean as its original column. All variants must add the same prefix or
-    suffix to the original heading. Return an empty list unless every original column has a variant.
+    Variants have about the means of their originals, and all add the same prefix or suffix to the heading.
     """
     added = dict[str, list[Column]]()
     for one, other in permutations(columns if len(columns) <= MAX_COMPARED else (), 2):

@@ -288,10 +288,7 @@ def _levels_confidence(
 ) -> float:
     """Return the confidence, at most 1, that the amounts measure a level rather than the sizes of events.
 
-    A level persists over time, as the number of GPUs in use does. The confidence is 1 if the table has a
-    capacity column, or if the amount columns have headings such as "load" or "occupancy". Otherwise, it is
-    the autocorrelation of the amounts within each time series. ``series`` (J,) identifies the time series
-    that each row belongs to.
+    Without a capacity column or a telling heading, it is their autocorrelation within each ``series`` (J,).
     """
     ranks = {one: rank_of(one, sample, agent, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
@@ -352,13 +349,7 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
 def _implicit_amounts(
     table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts
 ) -> Column:
-    """Return amounts for a table that has no amount column.
-
-    If the table has an on/off column, the amount is 1 for "on" and 0 for "off". Otherwise, every row gets 1.
-
-    Raises:
-        TraceError: a column that is named like an amount is often negative.
-    """
+    """Return 1 per row, or 0 where a switch is off; raise `TraceError` if amounts are often negative."""
     negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.has_topic("quantity")]
     if negative and not overrides.amounts:
         raise TraceError(
@@ -375,12 +366,7 @@ def _implicit_amounts(
 
 
 def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
-    """Convert a column that alternates between "on" and "off" into a column of 1 and 0.
-
-    Return None if the column holds other values, or if its values do not alternate. A log of several devices
-    may alternate only within the rows of each device. The check is therefore repeated with the rows grouped
-    by each column of names in ``others``.
-    """
+    """Return 1 and 0 for "on" and "off" that alternate, if only within a column of ``others``; else None."""
     if column.kind is not Kind.NAME or not 1 < column.distinct <= 4:
         return None
     values = np.array([_SWITCH.get(name.casefold(), np.nan) for name in column.names()])
@@ -409,11 +395,7 @@ def _find_capacity(roles: Roles, table: Table) -> Column | None:
 
 
 def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
-    """Convert free units, such as parking spaces, to units in use by subtracting them from the capacity.
-
-    Raises:
-        TraceError: ``required`` is true, and no column holds the capacity.
-    """
+    """Convert free units to units in use; raise `TraceError` if a ``required`` capacity is missing."""
     free = roles.amounts[0]
     if (limit := _find_capacity(roles, table)) is not None:
         _use_difference(roles, limit, free)

@@ -381,11 +381,7 @@ def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
 
 
 def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
-    """Return whether the times in ``other`` mark a later stage of each row than the times in ``one``.
-
-    For example, ``one`` may hold the start times of jobs and ``other`` their end times. The result is false
-    if the two sets of times are unrelated, or if they are the same moments in different time zones.
-    """
+    """Return whether ``other`` marks a later stage of each row than ``one``, and not just another zone."""
     named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
         return False
@@ -425,14 +421,9 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
 def _add_durations(
     start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
 ) -> TimeCandidate:
-    """Return the start times ``start``, with each row's duration added if an end time is found.
+    """Return ``start``, with each row's duration if one of the ``later`` columns is its end.
 
-    ``later`` lists the candidate time columns whose times come after ``start``. The end time is chosen from
-    them.
-
-    A duration excludes any time spent in a queue. For example, suppose that a job log has submit, start and
-    end columns. Each job's demand then begins at its submit time, but its duration is the end time minus the
-    start time.
+    Time in a queue does not count: a job's demand begins when it is submitted, and lasts from start to end.
     """
     ends = [one for one in later if one.names[-1] in selection] or [
         one

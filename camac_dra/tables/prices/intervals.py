@@ -152,12 +152,7 @@ def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:
 
 
 def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
-    """Return how long each price (P,) is valid, given the prices' start times.
-
-    A price is normally valid until the next price starts. An unusually long interval, however, suggests that
-    rows are missing. The price before such a gap is valid only for the usual interval. For example, in an
-    hourly table that jumps from 03:00 to 09:00, the 03:00 price is valid for one hour.
-    """
+    """Return how long each price (P,) is valid: until the next, or for the usual interval before a gap."""
     intervals = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
     if not len(intervals):
         return np.array([DAY if dated else 1.0])

@@ -330,11 +330,7 @@ def _route_bytes(config: Config, episodes: int) -> float:
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
-    """Estimate the memory in bytes that the replay buffers will use.
-
-    A short run may never fill its buffers. The estimate therefore normally counts only the transitions that
-    the run will store, rather than the buffers' full capacity.
-    """
+    """Estimate the bytes of the replay buffers. A short run normally counts only what it will store."""
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length
