@@ -126,7 +126,7 @@ def _with_critic_of_earlier_release(config: Config, storage: str, data: Mapping[
 def _with_limits_of_earlier_release(config: Config, storage: str, data: Mapping[str, str]) -> Config:
     """Return the configuration with `earlier_replay_defaults` if ``storage`` holds its run only with them."""
     problem = config.environment
-    if problem.factory is not None or problem.dynamics.built_in_kind != "replay":
+    if problem.dynamics.built_in_kind != "replay":
         return config
     limits = earlier_replay_defaults(
         has_patience=problem.patience is not None,

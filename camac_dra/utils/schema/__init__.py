@@ -175,9 +175,11 @@ class Config(Section):
             A dict that maps the dotted path of each setting that was reset to the reason it has no effect.
         """
         ignored = dict[str, str]()
-        defaults = {f"environment.{key}": value for key, value in self.environment.derived_defaults().items()}
-        derived = self._derived_paths() | {path for path in defaults if self.value_at(path) == defaults[path]}
+        derived = self._derived_paths()
         built_in = self.environment.factory is None
+        for name, default in self.environment.dynamics.scenario_defaults().items() if built_in else ():
+            if getattr(self.environment, name) == default:
+                derived.add(f"environment.{name}")
         self._set_rllib_model_type()
         self._choose_bidding()
         if self.model.type == "evolution" and self.training.population is None:

@@ -107,7 +107,8 @@ def test_releases_set_ups_and_weights_give_the_metrics_computed_by_hand(table):
 @pytest.mark.parametrize(("sign", "machine", "span"), [(1.0, "fast", [2, 3]), (-1.0, "slow", [1, 10])])
 def test_the_reserve_lets_an_order_wait_for_a_quicker_machine(table, sign, machine, span):
     orders = table("order,step,machine,time,release", "a,1,fast,2,0", "b,1,fast,1,1", "b,1,slow,9,1")
-    (schedule,) = evaluate(preferring("reserve", sign), problem(orders), 1, 0).schedules
+    alternatives = problem(orders, columns={"step": "step"})
+    (schedule,) = evaluate(preferring("reserve", sign), alternatives, 1, 0).schedules
     assert schedule.shop.machines[schedule.shop.machine[schedule.option[1]]] == machine
     assert schedule.spans[1].tolist() == span
 
