@@ -175,11 +175,8 @@ class Config(Section):
             A dict that maps the dotted path of each setting that was reset to the reason it has no effect.
         """
         ignored = dict[str, str]()
-        derived = self._derived_paths()
         built_in = self.environment.factory is None
-        for name, default in self.environment.dynamics.scenario_defaults().items() if built_in else ():
-            if getattr(self.environment, name) == default:
-                derived.add(f"environment.{name}")
+        derived = self._derived_paths() | (self._paths_at_scenario_defaults() if built_in else set())
         self._set_rllib_model_type()
         self._choose_bidding()
         if self.model.type == "evolution" and self.training.population is None:
@@ -409,6 +406,11 @@ class Config(Section):
         """Return the paths of the settings that were left to `EnvironmentConfig.derived_defaults`."""
         names = self.environment.derived_defaults().keys() - self.environment.model_fields_set
         return {f"environment.{name}" for name in names}
+
+    def _paths_at_scenario_defaults(self) -> set[str]:
+        environment = self.environment
+        defaults = environment.dynamics.scenario_defaults()
+        return {f"environment.{name}" for name in defaults if getattr(environment, name) == defaults[name]}
 
     def _set(self, path: str, value: Any) -> None:
         """Set the value at a dotted path in a copy of its section, which other configurations may share."""
