@@ -139,7 +139,9 @@ def test_documented_keys_are_those_of_a_third_party_run(tmp_path: Path) -> None:
     absent = {"optimum", "optimum_gap", "optimum_unknown_because", "left_out", "savings"}
     (added,) = documented_keys("only in a third-party environment")
     assert documented_keys("key")[0] - absent | added == set(comparison)
-    assert documented_keys("in a third-party environment's `rows`") == [set(comparison["rows"][0])]
+    (row,) = documented_keys("in a third-party environment's `rows`")
+    with_claims = {"conflict_rate", "jain", "gave_way", "gave_way_by_agent"}
+    assert row == set(comparison["rows"][0]) | with_claims
 
 
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own

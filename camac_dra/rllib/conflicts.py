@@ -52,7 +52,7 @@ class ConflictResolution(RLlibCallback):
 
     def on_environment_created(self, *, env: Any, env_runner: Any = None, **kwargs: Any) -> None:
         """Install the conflict resolution strategy in every environment."""
-        cores = [env.core] if isinstance(env, ArrayEnv) else [each.unwrapped for each in env.envs]
+        cores = [env.core] if _has_claims(env) else [each.unwrapped for each in env.envs]
         try:
             for core in dict.fromkeys(getattr(core, "core", core) for core in cores):
                 self._install(core)
@@ -88,7 +88,7 @@ class ConflictResolution(RLlibCallback):
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
         """Log the conflict metrics of the recent episodes."""
-        if isinstance(env, ArrayEnv) and not isinstance(env.core, VectorEnvironment):
+        if _has_claims(env):
             episode = env.stand_ins[env_index].episode_measures
             summary = {
                 "rate": episode[RATE],
@@ -108,3 +108,7 @@ class ConflictResolution(RLlibCallback):
         by_agent = dict(zip(finished_env.core.agent_ids, gave_way, strict=True))
         conflicts = {"rate": rate, "fairness": fairness, "gave_way": by_agent}
         metrics_logger.log_dict(conflicts, key=CONFLICTS, window=1)
+
+
+def _has_claims(env: Any) -> bool:
+    return isinstance(env, ArrayEnv) and isinstance(getattr(env.core, "claims", None), ClaimSettings)

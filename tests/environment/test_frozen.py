@@ -37,6 +37,7 @@ def problem(name: str, root: Path, folder: Path) -> Any:
         trace = folder / "trace.csv"
         trace.write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]) + "\n")
         section["dynamics"] = {"kind": "replay", "replay": {"demand": str(trace)}}
+        section |= {"contention": 1.0, "max_multiple": 3.0, "backlog_limit": 8.0}  # as stored runs list them
     return section
 
 

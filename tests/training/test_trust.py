@@ -58,7 +58,10 @@ SMALL = {
 # What a setting needs, if a dotted path alone is not valid.
 VALUES: dict[str, dict[str, Any]] = {
     "environment.baselines": {"environment.baselines": [NAME], "environment.factory": "CartPole-v1"},
-    "environment.claims": {"environment.claims": NAME, "environment.factory": "CartPole-v1"},
+    "environment.claims": {
+        "environment.claims": NAME,
+        "environment.factory": "tests.training.foreign_environments.Signals",
+    },
     "environment.topology": {
         "environment.topology": NAME,
         "environment.factory": "CartPole-v1",
