@@ -330,7 +330,7 @@ def _route_bytes(config: Config, episodes: int) -> float:
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
-    """Estimate the bytes of the replay buffers. A short run normally counts only what it will store."""
+    """Estimate the bytes of the replay buffers. A short run normally counts only its transitions."""
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length
