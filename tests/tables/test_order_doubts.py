@@ -1,4 +1,4 @@
-"""Tests that the reader of order tables reads what is plain, and refuses what has two readings."""
+"""Tests that unambiguous order tables are read, and ambiguous ones are refused."""
 
 import io
 import random

@@ -197,7 +197,7 @@ class _Admission:
     def _readmit(
         self, held: dict[int, Claim], claimants: Mapping[Hashable, list[int]], line: deque[int]
     ) -> None:
-        """Offer the losers what the displaced have freed. Each that goes ahead frees its held claim."""
+        """Offer the freed capacity to the losers. Each that goes ahead frees its held claim."""
         while line:
             if (agent := line.popleft()) not in held:
                 continue

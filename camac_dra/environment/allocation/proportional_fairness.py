@@ -92,7 +92,7 @@ class _Programme:
         return self.groups.load((self.requests * shares)[:, :, None])[:, :, 0] * self.per_capacity
 
     def cost(self, prices: FloatArray) -> FloatArray:
-        """Return what each agent (P, N) would pay for its whole request, at the dual ``prices`` (P, K)."""
+        """Return the cost (P, N) of each agent's whole request, at the dual ``prices`` (P, K)."""
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, sensitivity: FloatArray) -> FloatArray:

@@ -135,7 +135,7 @@ class AgentColumns:
         return units or sum(has_topic(name, "held") for name in names) > len(names) / 2
 
     def _relation_score(self, column: Column) -> float:
-        """Return what its relation to the key and to other columns adds to a column's `_agent_score`."""
+        """Return the term of a column's `_agent_score` for its relation to the key and other columns."""
         key = self.key or []
         number = column.kind is Kind.NUMBER
         if column.distinct < 2:
