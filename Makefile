@@ -15,7 +15,7 @@ BESIDE ?= $(if $(filter tests,$(TESTS)),-n $(PROCESSES) --dist loadgroup --no-lo
 # Tests named in TESTS run regardless of their tier.
 fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
 
-# Ray has no build for Python 3.15 yet. `make PYTHON=/path/to/python3.14 run` chooses the interpreter.
+# Ray has no build for Python 3.15 yet. `make PYTHON=/path/to/python3.14 train` chooses the interpreter.
 supported := 'import sys; sys.exit(sys.version_info[:2] != (3, 14))'
 PYTHON ?= $(shell for p in python3.14 python3; do $$p -c $(supported) 2>/dev/null && { echo $$p; break; }; done)
 
@@ -71,11 +71,11 @@ debian-servers:
 conda-servers:
 	@micromamba create -y -q -p $(abspath $(SERVERS)) -c conda-forge kubernetes-server kubernetes-client etcd seaweedfs
 
-train: $(installed)  ## train job shop agents, run them as Ray actors and compare them; with CONFIG=talking_shop they talk; ARGS="--size full" trains longer
-	@$(bin)/python -m camac_dra.run --config "$(or $(CONFIG),job_shop)" --deploy $(ARGS)
+train: $(installed)  ## train orders that talk, run them as Ray actors and compare them; CONFIG=job_shop uses central features instead; ARGS="--size full" trains longer
+	@$(bin)/python -m camac_dra.run --config "$(or $(CONFIG),talking_shop)" --deploy $(ARGS)
 
 run: $(installed)  ## run the carbon job; CONFIG=edge or my.yaml trains that instead, and ARGS="--training.seed 1" without CONFIG trains market
-	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))
+	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS),carbon)
 
 doctor: $(installed)  ## check this machine for problems and suggest fixes
 	@$(bin)/python -m camac_dra.run doctor

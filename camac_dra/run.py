@@ -8,10 +8,10 @@ Examples:
   Adapt those agents to a shop's past orders:
     python -m camac_dra.run --config own_shop --data examples/history.csv
 
+With no arguments at all, the program runs the first example (make train).
 Options without a command go to 'train'. Without ``--config``, they train the
-default problem, in which ten teams share a cluster. With no arguments at all,
-the program runs the carbon job (make run). ``COMMAND --help`` lists a command's
-options.
+default problem, in which ten teams share a cluster. ``COMMAND --help`` lists a
+command's options.
 
 The exit code is 0 on success, 1 if training diverged or a check failed, and 2
 for bad input. After a signal, a checkpoint is saved and the exit code is 130
@@ -45,12 +45,14 @@ from camac_dra.cli import (
     validate,
 )
 from camac_dra.utils.applications import load_entry_point
-from camac_dra.utils.command_line import Command, make_parser, run_command, run_subcommand
+from camac_dra.utils.command_line import Command, make_parser, run_subcommand
 
+MAIN_JOB = ("--config", "talking_shop", "--deploy")  # what runs without arguments
 # Each command's options and handler are in its module in cli/, or in its application's cli/.
 COMMANDS: dict[str, Command] = {
     "train": train.COMMAND,
     "scenarios": scenarios.COMMAND,
+    "carbon": load_entry_point("carbon"),
     "init": load_entry_point("init"),
     "plan": load_entry_point("plan"),
     "resume": resume.COMMAND,
@@ -68,8 +70,8 @@ COMMANDS: dict[str, Command] = {
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    argv = list(sys.argv[1:] if arguments is None else arguments)
-    if not argv or (argv[0].startswith("-") and argv[0] not in ("-h", "--help", "--version")):
+    argv = list(sys.argv[1:] if arguments is None else arguments) or list(MAIN_JOB)
+    if argv[0].startswith("-") and argv[0] not in ("-h", "--help", "--version"):
         argv = ["train", *argv]
     description, _, epilog_text = (__doc__ or "").partition("\n\n")
     parser = make_parser(
@@ -92,7 +94,7 @@ def command() -> int:
     if sys.argv[1:2] == ["schedule"]:  # scanning the libraries' objects would take a third of its time
         gc.disable()
         atexit.register(gc.freeze)
-    return main(sys.argv[1:]) if sys.argv[1:] else run_command(load_entry_point("carbon_job"))
+    return main()
 
 
 if __name__ == "__main__":

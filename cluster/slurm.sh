@@ -7,7 +7,7 @@
 #
 # Arguments are those of `python -m camac_dra.run`, and its exit code is the job's. The main process and each learner get
 # a core, and the workers all others. Shortly before the time limit it writes a checkpoint; with --storage, submitting the
-# same command again resumes.
+# same command again resumes. Without --config it trains the default problem, even if there are no arguments.
 #SBATCH --job-name=camac-dra
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=1

@@ -5,7 +5,7 @@ This is ``python -m camac_dra.run`` as a single file that can be submitted to a 
     python experiments/train.py --config rllib_configs/default.yaml --environment.num_agents 20
     python experiments/train.py --address 10.0.0.1:6379 --num_workers 8
     ray rsync-up cluster/local.yaml
-    ray submit cluster/local.yaml experiments/train.py -- --config rllib_configs/default.yaml --num_workers 2
+    ray submit cluster/local.yaml experiments/train.py -- --config talking_shop --deploy --num_workers 2
 
 Without ``--address``, it searches for a running cluster on this machine. ``ray submit`` sends only this file,
 and starts it in the head's home folder. So the files of ``--config`` and ``--data`` are also looked up in the
@@ -24,7 +24,7 @@ from itertools import pairwise
 from pathlib import Path
 
 import camac_dra
-from camac_dra.run import COMMANDS, main
+from camac_dra.run import COMMANDS, MAIN_JOB, main
 from camac_dra.training.evaluation.workers.spreading import is_spread
 from camac_dra.utils.cluster.ray_internals import saved_address
 from camac_dra.utils.config.code_settings import iter_strings
@@ -156,6 +156,6 @@ def running_cluster() -> str | None:
 
 
 if __name__ == "__main__":
-    resolved = with_resolved_config(sys.argv[1:])
+    resolved = with_resolved_config(sys.argv[1:] or list(MAIN_JOB))
     sys.argv[1:] = prepare_submitted(resolved) if is_submitted() else resolved  # resuming repeats these
     sys.exit(main(with_cluster(sys.argv[1:])))

@@ -1,4 +1,4 @@
-"""The commands of ``make train``: train, deploy, compare, and schedule one's own orders."""
+"""The commands of ``make train CONFIG=job_shop``: train, deploy, compare, and schedule one's own orders."""
 
 import json
 import re
@@ -54,7 +54,7 @@ def orders(tmp_path):
 
 
 @pytest.mark.smoke
-def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
+def test_the_job_shop_trains_deploys_and_compares(trained, root, tmp_path):
     run, screen = trained
     expected = (
         "first 4 of 80 shops.*gap to best known.*Verdict: .*loss against tabu.*decisions by.*Next, .*--output"
@@ -81,7 +81,7 @@ def test_the_main_job_trains_deploys_and_compares(trained, root, tmp_path):
 
 
 @pytest.mark.smoke
-def test_no_curve_of_the_main_job_is_constant_or_a_copy(trained):
+def test_no_curve_of_the_job_shop_is_constant_or_a_copy(trained):
     run = trained[0]
     events = EventAccumulator(str(run)).Reload()
     curves = {tag: tuple(point.value for point in events.Scalars(tag)) for tag in events.Tags()["scalars"]}

@@ -209,7 +209,7 @@ def test_make_rejects_an_unsupported_python_version(root: Path, tmp_path: Path) 
 
 def test_readme_mentions_make_train_and_make_test(root: Path) -> None:
     text = (root / "README.md").read_text()
-    assert re.search(r"^make train\b", text, re.MULTILINE)
+    assert re.search(r"^make train +#", text, re.MULTILINE)
     assert re.search(r"^make test\b", text, re.MULTILINE)
 
 
@@ -228,6 +228,24 @@ def test_ci_script_runs_every_step_and_fails_if_any_step_fails(
     assert (result.returncode == 0) == (failing == "nothing")
     done = {line.strip() for line in result.stdout.splitlines()} & parts
     assert done == ({"install-dev", "install-servers"} if failing == "install-dev" else parts)
+
+
+@pytest.mark.parametrize(
+    ("words", "arguments"),
+    [
+        (["train"], '--config "talking_shop" --deploy'),
+        (["train", "ARGS=--size full"], '--config "talking_shop" --deploy --size full'),
+        (["train", "CONFIG=job_shop"], '--config "job_shop" --deploy'),
+        (["run"], "carbon"),
+        (["run", "CONFIG=edge"], '--config "edge"'),
+        (["run", "ARGS=--training.seed 1"], '--config "market" --training.seed 1'),
+    ],
+)
+def test_make_starts_the_documented_job(root: Path, tmp_path: Path, words: list[str], arguments: str) -> None:
+    variables = [f"VENV={tmp_path}", f"PYTHON={sys.executable}", "CONFIG=", "ARGS="]  # not an outer make's
+    command = ["make", "--dry-run", *variables, *words]
+    printed = subprocess.check_output(command, cwd=root, env=ENVIRONMENT, text=True, timeout=60)
+    assert re.findall(r"-m camac_dra\.run (.*\S)", printed) == [arguments]
 
 
 def test_make_check_runs_all_tests_and_linters(root: Path, tmp_path: Path) -> None:

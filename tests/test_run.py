@@ -39,7 +39,7 @@ def small(root: Path) -> str:
     return str(root / "rllib_configs" / "test.yaml")
 
 
-# The main job
+# Training
 
 
 @pytest.fixture
@@ -61,8 +61,8 @@ def config_of(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Config]:
     return begin
 
 
-def test_command_without_arguments_uses_the_default_configuration(config_of: Callable[..., Config]) -> None:
-    assert config_of() == build_config()
+def test_train_without_options_uses_the_default_configuration(config_of: Callable[..., Config]) -> None:
+    assert config_of("train") == build_config()
 
 
 @pytest.mark.parametrize(

@@ -169,7 +169,7 @@ def test_run_saves_a_checkpoint_and_exits_cleanly_on_a_signal(
 
 
 @pytest.mark.slow
-def test_module_with_options_trains_instead_of_running_the_carbon_job(root: Path, tmp_path: Path) -> None:
+def test_module_with_options_trains_instead_of_running_the_main_job(root: Path, tmp_path: Path) -> None:
     options = settings(TINY | {"training.evaluation_time_limit": "0", "training.report": "false"})
     done = subprocess.run(
         [sys.executable, "-m", "camac_dra.run", "--training.name", "mine", *options],

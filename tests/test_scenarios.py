@@ -13,7 +13,7 @@ import pytest
 from pettingzoo.test import parallel_api_test
 
 from camac_dra.environment import VectorEnvironment, parallel_env
-from camac_dra.run import main
+from camac_dra.run import MAIN_JOB, main
 from camac_dra.utils.config.config_loader import build_config, scenarios
 
 FIELDS = {page.stem for page in (Path(__file__).parents[1] / "docs" / "scenarios").glob("*.md")}
@@ -103,10 +103,11 @@ def test_scenario_trains_from_the_command_line(
     assert (tmp_path / "run" / "comparison.json").exists()
 
 
-@pytest.mark.slow
-def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -> None:
-    source = tmp_path / "source"
-    installed = tmp_path / "installed"
+@pytest.fixture(scope="module")
+def installed(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Build the package's wheel, and return the folder into which it is installed."""
+    source = tmp_path_factory.mktemp("source")
+    installed = tmp_path_factory.mktemp("installed")
     for name in ("camac_dra", "rllib_configs"):
         shutil.copytree(root / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):
@@ -114,6 +115,11 @@ def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -
     pip = [sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--no-compile", "--no-build-isolation"]
     subprocess.run([*pip, "--target", str(installed), str(source)], check=True, timeout=120)
     shutil.rmtree(source)
+    return installed
+
+
+@pytest.mark.slow
+def test_scenarios_ship_with_the_installed_package(installed: Path, tmp_path: Path) -> None:
     program = (
         "from camac_dra import run; print(run.__file__);"
         "run.main(['scenarios']); run.main(['validate', 'smart_grid'])"
@@ -126,3 +132,22 @@ def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -
     listed = set(re.findall(r"^(\w+)  +\w", result.stdout, re.MULTILINE))
     assert listed == {"talking_shop", "job_shop", "order_book", *FIELDS, "default"}
     assert result.stdout.endswith("smart_grid: valid\n")
+
+
+@pytest.mark.ray
+def test_short_main_job_runs_from_the_installed_package(installed: Path, tmp_path: Path) -> None:
+    short = (
+        "--training.num_episodes 2 --training.total_envs 2 --training.evaluation_episodes 1 "
+        "--environment.dynamics.options.tabu_moves 10 --agents_per_actor 8 --training.name run"
+    )
+    result = subprocess.run(
+        [installed / "bin" / "camac-dra", *MAIN_JOB, *short.split()],
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(installed)},
+        capture_output=True,
+        text=True,
+        timeout=280,
+    )
+    assert result.returncode == 0, result.stderr
+    assert "Exchanged:   2.0 messages" in result.stdout
+    assert (tmp_path / "runs" / "run" / "deployed" / "schedule.csv").exists()

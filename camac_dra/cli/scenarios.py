@@ -10,11 +10,11 @@ from camac_dra.utils.config.config_loader import scenarios
 # Their orders decide the numbers of agents and machines, so they have no size to list.
 _SHOPS = {
     "talking_shop": (
-        "Orders that know only their own routes exchange learned notes, and bid for machines.",
+        "Orders that know only their own routes exchange learned notes, and bid for machines (make train).",
         "data: drawn; compared on Taillard's 80 published shops",
     ),
     "job_shop": (
-        "Orders bid for machines, to minimise the makespan. This is the job of make train.",
+        "Orders bid for machines, to minimise the makespan.",
         "data: drawn; compared on Taillard's 80 published shops",
     ),
     "order_book": (
@@ -32,7 +32,7 @@ def _scenarios(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         size = f"agents: {config.environment.num_agents}, resources: {config.environment.num_resources}"
         print(f"{name:15}{about.problem}")
         print(f"{'':15}{size}, training: {about.minutes:g} min, data: {about.data}\n")
-    print(f"Train one: {format_command('--scenario', 'job_shop')}")
+    print(f"Train one: {format_command('--scenario', 'talking_shop')}")
     return 0
 
 

@@ -7,7 +7,7 @@ ENTRY_POINTS = {
     "schedule": "camac_dra.apps.shop.cli.schedule:COMMAND",
     "shop_request": "camac_dra.apps.shop.cli.shop_request",
     "deploy_shop": "camac_dra.apps.shop.running_shop:deploy_shop",
-    "carbon_job": "camac_dra.apps.carbon.cli.main_job:run_main_job",
+    "carbon": "camac_dra.apps.carbon.cli.carbon:COMMAND",
     "plan_holding": "camac_dra.apps.holding.cli.plan_prices:plan_holding",
     "deploy_jobs": "camac_dra.apps.holding.cli.deploy_jobs:deploy_jobs",
     "release_jobs": "camac_dra.apps.holding.cli.deploy_jobs:release_jobs",

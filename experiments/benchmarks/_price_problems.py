@@ -44,7 +44,7 @@ _SECOND_PRICE = "california_2019"  # of the second resource
 Demand = Literal["teams", "snowflake", "mixed_patience", "two_resources", "quarter_hours"]
 
 
-def main_job(seed: int, settings: dict[str, Any]) -> Config:
+def carbon_job(seed: int, settings: dict[str, Any]) -> Config:
     """Return the carbon job's configuration. The seed determines the training episodes and the demand."""
     seeds = {"training.seed": seed, "training.evaluation_seed": 1_000_000 + 10 * seed}
     return build_config("gpu_carbon", {**seeds, "training.report": False, **settings})
@@ -122,7 +122,7 @@ class Problem:
             "dynamics": {"kind": "replay", "replay": replay},
         }
         as_after_init = {"environment": environment, "training.evaluation_interval": 1}
-        return main_job(seed, {**as_after_init, **settings})
+        return carbon_job(seed, {**as_after_init, **settings})
 
     def _prices(self, series: str, data: Path) -> pd.DataFrame:
         """Return the hourly price, and perhaps its forecast, for whole days from local midnight on 4 May."""

@@ -10,7 +10,7 @@ PLANNER = "receding_horizon"
 RULES = ("price_rank",)
 
 _MIN_MEAN = {
-    "main_job": 88.0,
+    "carbon_job": 88.0,
     "unpublished": 84.0,
     "day_ahead": 97.0,
     "day_ahead_720": 93.5,
@@ -57,7 +57,7 @@ def _targets(part: str, means: pd.DataFrame) -> Iterator[tuple[str, bool]]:
             agents.mean() >= _MIN_MEAN[part],
         )
     match part:
-        case "main_job":
+        case "carbon_job":
             yield "above untrained agents", agents.mean() > means["untrained"].mean()
         case "unpublished" | "unseen":
             yield "on no series over 1.5 points below the best rival", deficit.max() <= 1.5

@@ -61,7 +61,7 @@ class Benchmark(Resumable):
     """The measurements. Each of the `PARTS` is a method that yields lines of results."""
 
     def train_size(self, size: str, seed: int) -> tuple[Path, Result]:
-        """Run ``make train``'s command or the full training, and return the run's folder and its cost."""
+        """Train ``job_shop`` at its default or full size, and return the run's folder and its cost."""
         run = self.output / f"{size}_{seed}"
 
         def measure() -> Result:
@@ -111,7 +111,7 @@ class Benchmark(Resumable):
         return f"{name:10} {sizes} | {mean} % | {results[0]['seconds'] / found.shape[1]:.2f} s per shop"
 
     def taillard(self) -> Iterator[str]:
-        """Compare the agents of ``make train`` with all baselines, by size of shop."""
+        """Compare the agents of ``job_shop`` with all baselines, by size of shop."""
         yield from (f"seed {seed}: {cost(self.train_size('default', seed)[1])}" for seed in self.seeds)
         yield from map(self._row, ("untrained", "random", *RULES, "default", "tabu"))
         yield target("the worst seed's gap", gaps(self.play("default")).mean(axis=1).max(), 8.0)

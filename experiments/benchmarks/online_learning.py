@@ -12,7 +12,7 @@ import numpy as np
 import ray
 import torch
 from _memory import MIB, private_mib
-from _price_problems import DAY, main_job, train
+from _price_problems import DAY, carbon_job, train
 
 from camac_dra.apps.carbon.gpu_carbon import demand_by_day, hourly_carbon
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
@@ -49,7 +49,7 @@ class EndlessPlant(MeasuredPlant):
 def track_memory(folder: Path, decisions: int) -> list[dict[str, float]]:
     """Return the private memory after each tenth of the ``decisions``."""
     # Without the exchange of bids, whose memory deployment.py measures, a decision is faster.
-    config = main_job(0, {"coordination.protocol": "centralized", "training.num_episodes": 1})
+    config = carbon_job(0, {"coordination.protocol": "centralized", "training.num_episodes": 1})
     checkpoint = train(lambda: config, folder / "run")
     policy = load_policy(checkpoint)
     plant = EndlessPlant(config.environment)

@@ -21,7 +21,7 @@ from typing import Any
 import pandas as pd
 import torch
 from _price_faults import FAULTS, MisinformedAgents, run_with_two_kills
-from _price_problems import SHIPPED, UNSEEN_ZONES, ZONES, Demand, Problem, main_job, train
+from _price_problems import SHIPPED, UNSEEN_ZONES, ZONES, Demand, Problem, carbon_job, train
 from _price_results import AGENTS, PLANNER, RULES, print_results
 from _training_runs import positive
 
@@ -63,7 +63,7 @@ class Case:
 def all_cases(has_data: bool) -> Iterator[Case]:
     """Yield the cases, leaving out those that need ``--data`` if there is none."""
     names = [*SHIPPED, *ZONES] if has_data else [*SHIPPED]
-    yield Case("main_job", "gpu_carbon", None, others=("untrained", "frozen"))
+    yield Case("carbon_job", "gpu_carbon", None, others=("untrained", "frozen"))
     for name in names:
         yield Case("unpublished", name, Problem(name))
         yield Case("rise", name, Problem(name, weeks=4, rise=4.0))
@@ -129,8 +129,8 @@ class Trial:
         """Return the configuration, and a checkpoint that was trained on its history."""
         problem = self.case.problem
         if problem is None:
-            config = main_job(self.seed, settings)
-            return config, train(lambda: config, self.output / "runs" / f"main_job-{self.seed}")
+            config = carbon_job(self.seed, settings)
+            return config, train(lambda: config, self.output / "runs" / f"carbon_job-{self.seed}")
         plain = problem.for_training()
         seed = self.seed if plain.demand == "snowflake" else 0  # other seeds share one history
         run = self.output / "runs" / f"{design}-{plain.series}-{plain.demand}-{plain.published}-{seed}"

@@ -236,7 +236,7 @@ class Benchmark(Resumable):
             yield f"{name}: plan {ours['plan']:.6g} in {ours['CPU s']:.0f} CPU s; CP-SAT {theirs}"
 
     def taillard(self) -> Iterator[str]:
-        """Measure the gap of the main job's agents, before any search."""
+        """Measure the gap of ``job_shop``'s agents, before any search."""
         shops = read_orders(TAILLARD, ReadOptions()).shops[: 2 if self.quick else None]
         noise = np.linspace(0.0, 1.0, NUM_PASSES)
 

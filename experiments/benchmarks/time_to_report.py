@@ -1,9 +1,9 @@
 """Measure the time from the command to the final report, optionally relative to another commit.
 
 Run it with ``python experiments/benchmarks/time_to_report.py [--only CONFIG ...] [--against COMMIT]
-[--repeats N] [--uncompiled] [--worker-check] [--quick] [--json FILE]`` in a clone, on idle cores. ``main`` is
-the command without arguments. Every run starts with an empty cache of baselines. Two versions take turns,
-each with its own settings.
+[--repeats N] [--uncompiled] [--worker-check] [--quick] [--json FILE]`` in a clone, on idle cores. ``carbon``
+is the carbon job. Every run starts with an empty cache of baselines. Two versions take turns, each with its
+own settings.
 """
 
 import argparse
@@ -20,8 +20,8 @@ import psutil
 from _training_runs import positive
 from training_cost import ROOT, check_out
 
-MAIN_JOB = "main"
-CONFIGS = (MAIN_JOB, "fast", "market", "cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain")
+CARBON = "carbon"
+CONFIGS = (CARBON, "fast", "market", "cloud", "edge", "iot", "manufacturing", "smart_grid", "supply_chain")
 QUICK = ("--training.num_episodes", "8", "--training.evaluation_episodes", "2")
 # Runs the command, and writes the seconds of its check of the workers to a file.
 TIMED_CHECK = """
@@ -55,6 +55,14 @@ def busy_seconds() -> float:
     """Return the time that all cores have worked since the machine started."""
     times = psutil.cpu_times()
     return times.user + times.system + getattr(times, "nice", 0.0)
+
+
+def arguments_of(name: str, source: Path, *, quick: bool) -> tuple[str, ...]:
+    """Return the arguments that run one of the `CONFIGS` in the version in ``source``."""
+    if name != CARBON:
+        return ("--config", name, *(QUICK if quick else ()))
+    # Older commits run the carbon job without arguments.
+    return (CARBON,) if (source / "camac_dra/apps/carbon/cli/carbon.py").exists() else ()
 
 
 def run_command(source: Path, *arguments: str, uncompiled: bool = False) -> Run:
@@ -116,12 +124,16 @@ def main() -> None:
         for source in sources.values():
             precompile(source)
         for name in (options.only or (["fast"] if options.quick else list(CONFIGS))) * options.repeats:
-            arguments = () if name == MAIN_JOB else ("--config", name, *(QUICK if options.quick else ()))
             if options.worker_check:
+                # The carbon command takes no options.
+                job = ("--config", "gpu_carbon", "--deploy")
+                arguments = job if name == CARBON else arguments_of(name, ROOT, quick=options.quick)
                 print(f"{name}: {describe_worker_check(*arguments)}", flush=True)
                 continue
             runs = {
-                version: run_command(source, *arguments, uncompiled=options.uncompiled)
+                version: run_command(
+                    source, *arguments_of(name, source, quick=options.quick), uncompiled=options.uncompiled
+                )
                 for version, source in sources.items()
             }
             for version, run in runs.items():

@@ -1,1 +1,1 @@
-"""The command without arguments."""
+"""The ``carbon`` command."""

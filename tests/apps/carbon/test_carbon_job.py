@@ -1,4 +1,4 @@
-"""The command without arguments: plan, train, deploy on Ray with learning, and compare."""
+"""The ``carbon`` command: plan, train, deploy on Ray with learning, and compare."""
 
 import html
 import json
@@ -10,12 +10,17 @@ from typing import Any
 
 import pytest
 
-from camac_dra.run import command
+from camac_dra.run import command, main
 from tests.training.small_runs import event_steps
 
 
+def test_carbon_command_refuses_settings(capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["carbon", "--training.seed", "1"]) == 2
+    assert "carbon: does not accept settings" in capsys.readouterr().err
+
+
 @pytest.mark.timeout(1200)  # it shares the cores with other tests
-def test_command_without_arguments_plans_trains_deploys_and_compares(
+def test_carbon_command_plans_trains_deploys_and_compares(
     ray_cluster: Any,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -23,7 +28,7 @@ def test_command_without_arguments_plans_trains_deploys_and_compares(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr(sys, "argv", ["camac-dra"])
+    monkeypatch.setattr(sys, "argv", ["camac-dra", "carbon"])
     monkeypatch.setattr(sys, "path", sys.path.copy())  # the command adds its folder
     # The tests' Ray claims four cores, and each further process adds messages to every decision.
     monkeypatch.setattr("camac_dra.deployment.runtime.loop.usable_cores", lambda: 1)

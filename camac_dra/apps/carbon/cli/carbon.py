@@ -1,14 +1,16 @@
-"""The command without arguments: ``--config gpu_carbon --deploy``, with a short screen and a long report."""
+"""The ``carbon`` command: ``--config gpu_carbon --deploy``, with a short screen and a long report."""
 
 from __future__ import annotations
 
+import argparse
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from camac_dra.cli.output import curves_command, format_command
 from camac_dra.cli.session import prepare_session
 from camac_dra.cli.train import show_results, train_and_evaluate
+from camac_dra.utils.command_line import Command, check_no_settings
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import PageSection
 
@@ -20,15 +22,15 @@ if TYPE_CHECKING:
     from camac_dra.utils.reporting.progress import Display
 
 EXAMPLE = "gpu_teams"  # the job's demand, by its example name in `plan`
-MAIN_JOB = "gpu_carbon"  # the job's configuration
 
 
-def run_main_job() -> int:
+def _carbon(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     """Train agents, deploy them on Ray and compare them with baselines; return the exit code.
 
     The screen shows the progress, the table, the verdict and the next step. The report has the rest.
     """
-    config = build_config(MAIN_JOB)
+    check_no_settings(args, overrides)
+    config = build_config("gpu_carbon")
     from camac_dra.training.evaluation.tasks.baselines import baselines_in_background, select_heuristics
 
     with baselines_in_background(config, select_heuristics(config)):
@@ -87,3 +89,10 @@ def _capacity_plan() -> PageSection:
     return PageSection(
         "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]
     )
+
+
+COMMAND = Command(
+    _carbon,
+    "Train and deploy GPU teams that move work to cleaner hours (make run).",
+    epilog="To change a setting, use: python -m camac_dra.run --config gpu_carbon --deploy",
+)
