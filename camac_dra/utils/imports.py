@@ -109,11 +109,8 @@ def with_code_paths(value: Any, path: str = "") -> Any:
 @contextmanager
 def importing_only(names: Iterable[str]) -> Iterator[None]:
     """Refuse to import anything but ``names`` and this package's own code in the block."""
-    token = _allowed_names.set(frozenset(names))
-    try:
+    with _allowed_names.set(frozenset(names)):
         yield
-    finally:
-        _allowed_names.reset(token)
 
 
 def check_importable(name: str, setting: str) -> None:

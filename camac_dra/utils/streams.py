@@ -4,7 +4,7 @@ import errno
 import os
 import sys
 from collections.abc import Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from typing import Any
 
 # ValueError: the stream was closed. RuntimeError: a signal handler writes during another write.
@@ -90,9 +90,7 @@ class TolerantStream:
 @contextmanager
 def tolerant_output() -> Iterator[TolerantStream]:
     """Make ``sys.stdout`` and ``sys.stderr`` a `TolerantStream` during the block, and yield the first."""
-    with ExitStack() as stack:
-        stdout = stack.enter_context(_tolerant("stdout"))
-        stack.enter_context(_tolerant("stderr"))
+    with _tolerant("stdout") as stdout, _tolerant("stderr"):
         yield stdout
 
 

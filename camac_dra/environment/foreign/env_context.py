@@ -42,11 +42,8 @@ def in_worker(worker_index: int, num_workers: int) -> AbstractContextManager[Non
 @contextmanager
 def placed(placement: Placement) -> Iterator[None]:
     """Make ``placement`` the `current_placement` within the block."""
-    token = _placement.set(placement)
-    try:
+    with _placement.set(placement):
         yield
-    finally:
-        _placement.reset(token)
 
 
 def current_placement() -> Placement:
