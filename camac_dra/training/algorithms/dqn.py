@@ -89,6 +89,20 @@ class QNetworks(ReplayNetworks[QNetwork]):
         """
         return values[..., 0] if self.head.by_component else values.mean((1, 2))
 
+    def chosen_q(self, states: torch.Tensor, actions: torch.Tensor) -> torch.Tensor:
+        """Return the online network's `credited` Q-values of the ``actions`` taken in ``states``."""
+        q = self.by_component(self.online(self.scaled(states)))  # (rows, D, W)
+        return self.credited(q.gather(-1, actions.reshape(len(q), -1, 1)))
+
+    def best_q(self, states: torch.Tensor, masks: torch.Tensor | None, *, double: bool) -> torch.Tensor:
+        """Return the target network's `credited` Q-values of the best valid actions in ``states``.
+
+        With ``double``, the online network chooses those actions.
+        """
+        x = self.scaled(states)
+        online_q = self.by_component(self.online(x), masks) if double else None
+        return self.credited(best_values(self.by_component(self.target(x), masks), online_q))
+
 
 class DQN(ReplayLearner[QNetworks]):
     """DQN with a Huber loss on the chosen actions' Q-values, and decaying epsilon-greedy exploration.
@@ -151,12 +165,8 @@ class DQN(ReplayLearner[QNetworks]):
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the mean Huber loss of the chosen actions' Q-values."""
         networks = self.policies[name]
-        targets = self.targets(name, batch)  # (rows,) or (rows, D), in reward units
-        if networks.return_scaler is not None:
-            targets = networks.return_scaler.from_returns(targets)
-        q = networks.by_component(networks.online(networks.scaled(batch["states"])))  # (rows, D, W)
-        actions = batch["actions"].reshape(len(q), -1, 1)  # (rows, D, 1)
-        chosen = networks.credited(q.gather(-1, actions))  # same shape as the targets
+        targets = networks.from_returns(self.targets(name, batch))  # (rows,) or (rows, D)
+        chosen = networks.chosen_q(batch["states"], batch["actions"])  # same shape as the targets
         error = (targets - chosen.detach()).abs().mean()
         metrics = {"q_value": chosen.mean(), "td_error": error, "epsilon": self.epsilon}
         return functional.smooth_l1_loss(chosen, targets), metrics
@@ -165,13 +175,8 @@ class DQN(ReplayLearner[QNetworks]):
     def targets(self, name: str, batch: Batch) -> torch.Tensor:
         """Return the TD targets of the chosen actions, (rows,) or (rows, D), in reward units."""
         networks = self.policies[name]
-        masks = batch.get("next_masks")
-        x = networks.scaled(batch["next_states"])
-        online_q = networks.by_component(networks.online(x), masks) if self.config.model.double else None
-        best = networks.credited(best_values(networks.by_component(networks.target(x), masks), online_q))
-        if networks.return_scaler is not None:
-            best = networks.return_scaler.to_returns(best)
-        targets = batch["rewards"] + (batch["discounts"] * best.t()).t()
+        best = networks.best_q(batch["next_states"], batch.get("next_masks"), double=self.config.model.double)
+        targets = batch["rewards"] + (batch["discounts"] * networks.to_returns(best).t()).t()
         return (
             targets - ACTION_GAP_WEIGHT * self._action_gap(networks, batch)
             if networks.head.by_component

@@ -54,6 +54,14 @@ class ReplayNetworks[ValueT: nn.Module](Actor):
         """The value network that is trained."""
         return self.valued
 
+    def to_returns(self, values: torch.Tensor) -> torch.Tensor:
+        """Convert values from the networks' scale to reward units."""
+        return values if self.return_scaler is None else self.return_scaler.to_returns(values)
+
+    def from_returns(self, returns: torch.Tensor) -> torch.Tensor:
+        """Convert returns from reward units to the networks' scale."""
+        return returns if self.return_scaler is None else self.return_scaler.from_returns(returns)
+
 
 class ReplayLearner[NetworksT: ReplayNetworks[Any]](Learner[NetworksT]):
     """Stores sampled transitions in replay buffers, and trains on random minibatches from them.

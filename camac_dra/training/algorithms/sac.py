@@ -108,9 +108,7 @@ class SAC(ReplayLearner[SACNetworks]):
         x = networks.scaled(batch["states"])
         temperature = networks.log_temperature.detach().exp()
 
-        targets = self.targets(name, batch)  # (rows,) in reward units
-        if networks.return_scaler is not None:
-            targets = networks.return_scaler.from_returns(targets)
+        targets = networks.from_returns(self.targets(name, batch))  # (rows,)
         values = torch.stack(networks.online(x, batch["actions"]))  # (2, rows) of the two critics
         critic_loss = 2.0 * functional.smooth_l1_loss(values, targets.expand_as(values))
 
@@ -137,9 +135,7 @@ class SAC(ReplayLearner[SACNetworks]):
         x = networks.scaled(batch["next_states"])
         actions, log_probs = self._act(networks, x)
         soft = torch.minimum(*networks.target(x, actions)) - networks.log_temperature.exp() * log_probs
-        if networks.return_scaler is not None:
-            soft = networks.return_scaler.to_returns(soft)
-        return batch["rewards"] + batch["discounts"] * soft
+        return batch["rewards"] + batch["discounts"] * networks.to_returns(soft)
 
     @staticmethod
     def value_layers(network: TwinCritics) -> list[list[nn.Linear]]:

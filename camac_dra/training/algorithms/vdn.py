@@ -4,7 +4,6 @@ import torch
 from torch.nn import functional
 
 from camac_dra.models.replay_buffer import Transitions
-from camac_dra.models.value_networks import best_values
 from camac_dra.training.algorithms.dqn import DQN, QNetworks
 from camac_dra.training.algorithms.learner import Batch, Fragment, UpdateMetrics
 from camac_dra.training.algorithms.transitions import team_transitions
@@ -36,11 +35,8 @@ class VDN(DQN):
         A Huber loss, as in `DQN`, would treat the rare rewards of a sparse task as outliers.
         """
         networks = self.policies[name]
-        targets = self.targets(name, batch)  # (rows,)
-        if networks.return_scaler is not None:
-            targets = networks.return_scaler.from_returns(targets)
-        q = networks.by_component(networks.online(networks.scaled(batch["states"])))  # (rows * N, D, W)
-        chosen = networks.credited(q.gather(-1, batch["actions"].reshape(len(q), -1, 1)))
+        targets = networks.from_returns(self.targets(name, batch))  # (rows,)
+        chosen = networks.chosen_q(batch["states"], batch["actions"])  # (rows * N,)
         team_values = self.mix(networks, chosen.view_as(batch["active"]), batch, target=False)
         error = (targets - team_values.detach()).abs().mean()
         metrics = {"q_value": team_values.mean(), "td_error": error, "epsilon": self.epsilon}
@@ -55,20 +51,15 @@ class VDN(DQN):
         """
         networks = self.policies[name]
         masks = batch["next_masks"].flatten(0, 1) if "next_masks" in batch else None
-        x = networks.scaled(batch["next_states"])
-        online_q = networks.by_component(networks.online(x), masks) if self.config.model.double else None
-        best = networks.credited(best_values(networks.by_component(networks.target(x), masks), online_q))
+        best = networks.best_q(batch["next_states"], masks, double=self.config.model.double)  # (rows * N,)
         team_values = self.mix(networks, best.view_as(batch["next_active"]), batch, target=True)
-        if networks.return_scaler is not None:
-            team_values = networks.return_scaler.to_returns(team_values)
-        return batch["rewards"] / self.agents_per_transition + batch["discounts"] * team_values
+        returns = networks.to_returns(team_values)
+        return batch["rewards"] / self.agents_per_transition + batch["discounts"] * returns
 
     def mix(self, networks: QNetworks, values: torch.Tensor, batch: Batch, *, target: bool) -> torch.Tensor:
         """Combine the agents' values (rows, N) into the team's (rows,), both on the networks' scale.
 
         With ``target``, the values belong to the end of each transition, and otherwise to its start.
         """
-        nothing = values.new_zeros(())
-        if networks.return_scaler is not None:
-            nothing = networks.return_scaler.from_returns(nothing)
+        nothing = networks.from_returns(values.new_zeros(()))
         return torch.where(batch["next_active" if target else "active"], values, nothing).mean(1)
