@@ -18,7 +18,7 @@ import numpy as np
 
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.customisation import Fixed, overridden_methods
-from camac_dra.utils.errors import TopologyError, check_one_of
+from camac_dra.utils.errors import TopologyError, check_amount, check_one_of
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 
 if TYPE_CHECKING:
@@ -318,16 +318,8 @@ class Topology:
         b = self._index_of(agent2)
         if a == b:
             raise TopologyError(f"an edge must join two different agents, got {agent1!r} twice")
-        try:
-            length = float(weight)
-        except TypeError, ValueError:
-            length = math.nan
-        if not 0.0 <= length < math.inf:
-            raise TopologyError(
-                f"the weight of the edge between {agent1!r} and {agent2!r} must be a finite,"
-                f" non-negative number, got {weight!r}"
-            )
-        return a, b, length
+        name = f"the weight of the edge between {agent1!r} and {agent2!r}"
+        return a, b, check_amount(name, weight, TopologyError)
 
     def _index_of(self, agent_id: str) -> int:
         if agent_id not in self._index:

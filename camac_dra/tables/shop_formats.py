@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from itertools import dropwhile, islice, pairwise
 from pathlib import Path
 
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import TraceError, float_or_nan
 from camac_dra.utils.schema.base import shown
 
 Route = list[dict[int, float]]  # each operation's time by machine, counted from 0
@@ -215,10 +215,7 @@ def _machine(line: _Line, word: str, known: range) -> int:
 
 
 def _time(line: _Line, word: str) -> float:
-    try:
-        time = float(word)
-    except ValueError:
-        time = math.nan
+    time = float_or_nan(word)
     if not 0.0 <= time < math.inf:
         raise line.error("time must be a finite number, zero or more, as in 7 or 2.5", word)
     return time

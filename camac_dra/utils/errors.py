@@ -215,6 +215,14 @@ def escape_unprintable(text: str) -> str:
     return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
 
 
+def float_or_nan(value: Any) -> float:
+    """Convert a value to a float, or to NaN if it is not a number, so that any check of its range fails."""
+    try:
+        return float(value)
+    except TypeError, ValueError:
+        return math.nan
+
+
 # Each check raises ``error`` with a message that starts with ``name``.
 
 
@@ -262,6 +270,13 @@ def check_number(
         return float(value)
     rule = of if least == -math.inf else f"{of} of at least {least:g}"
     raise error(f"{name} must be {rule}, got {value!r}")
+
+
+def check_amount(name: str, value: Any, error: type[Exception]) -> float:
+    """Convert ``value`` to a float, and check that it is finite and not negative."""
+    if 0.0 <= (amount := float_or_nan(value)) < math.inf:
+        return amount
+    raise error(f"{name} must be a finite, non-negative number, got {value!r}")
 
 
 def check_array(

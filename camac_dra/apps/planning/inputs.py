@@ -22,7 +22,7 @@ from camac_dra.tables.inference.units import POWER, Measure, Unit
 from camac_dra.tables.options import NONE
 from camac_dra.tables.rows.jobs import JobLog
 from camac_dra.tables.step_length import AUTO
-from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
+from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of, float_or_nan
 from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 
 _GPU_TEAMS = Path(__file__).parents[2] / "environment" / "data" / "gpu_teams"
@@ -390,10 +390,7 @@ def _parse_per_agent(
 
 
 def _parse_positive(text: str) -> float:
-    try:
-        value = float(text)
-    except ValueError:
-        value = np.nan
+    value = float_or_nan(text)
     if not 0.0 < value < np.inf:
         raise ConfigurationError(f"must be a number above 0, got {text!r}")
     return value

@@ -17,7 +17,7 @@ from camac_dra.deployment.plants.price_service import PriceService
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.prices.options import is_url
 from camac_dra.tables.prices.series import PriceSeries, PriceTable
-from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.errors import ConfigurationError, PlantError, float_or_nan
 from camac_dra.utils.urls import redact
 
 REFRESH = 300.0  # seconds between requests to a URL, whether or not they succeed
@@ -157,10 +157,7 @@ class PriceLoader:
         text = start.decode("utf-8-sig", errors="replace").strip()
         if len(start) > _NUMBER_BYTES or len(text.splitlines()) > 1 or text.startswith(("{", "[")):
             return self._parse_table(path)
-        try:
-            number = float(text)
-        except ValueError:
-            number = math.nan
+        number = float_or_nan(text)
         if math.isfinite(number):
             return number
         problem = f"must contain one number such as 0.21, or a table of times and prices, got {text[:40]!r}"

@@ -5,7 +5,6 @@ It is intended for custom loops and for agents that use a message bus.
 N agents, R resources, K capacity groups.
 """
 
-import math
 import shutil
 import sys
 from collections.abc import Mapping
@@ -22,7 +21,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.customisation import Fixed, is_same, overridden_methods
-from camac_dra.utils.errors import ActionError, ConfigurationError, ResourceError, check_one_of
+from camac_dra.utils.errors import ActionError, ConfigurationError, ResourceError, check_amount, check_one_of
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 Observations = dict[str, np.ndarray]
@@ -59,7 +58,8 @@ class ResourcePool:
         if not resources:
             raise ResourceError("resources is empty. Pass at least one resource with its capacity")
         self.capacities = {
-            name: _check_amount(f"capacity of {name!r}", size) for name, size in resources.items()
+            name: check_amount(f"capacity of {name!r}", size, ResourceError)
+            for name, size in resources.items()
         }
         self.allocated = dict.fromkeys(self.capacities, 0.0)
 
@@ -74,7 +74,7 @@ class ResourcePool:
                 "env.resources only records the grants, so allocate() withholds nothing from the agents"
             )
         capacity = self._capacity_of(resource_id)
-        amount = _check_amount(f"amount of {resource_id!r}", amount)
+        amount = check_amount(f"amount of {resource_id!r}", amount, ResourceError)
         if amount > self.get_available(resource_id) + capacity * _ROUNDING:
             return False
         self.allocated[resource_id] = min(self.allocated[resource_id] + amount, capacity)
@@ -87,7 +87,9 @@ class ResourcePool:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
         self._capacity_of(resource_id)
-        released = min(_check_amount(f"amount of {resource_id!r}", amount), self.allocated[resource_id])
+        released = min(
+            check_amount(f"amount of {resource_id!r}", amount, ResourceError), self.allocated[resource_id]
+        )
         self.allocated[resource_id] -= released
         return released
 
@@ -101,17 +103,6 @@ class ResourcePool:
 
     def _capacity_of(self, resource_id: str) -> float:
         return self.capacities[check_one_of("resource", resource_id, self.capacities, ResourceError)]
-
-
-def _check_amount(label: str, value: Any) -> float:
-    """Convert `value` to a finite, non-negative float, or raise `ResourceError`."""
-    try:
-        amount = float(value)
-    except TypeError, ValueError:
-        amount = math.nan
-    if not 0.0 <= amount < math.inf:
-        raise ResourceError(f"{label} must be a finite, non-negative number, got {value!r}")
-    return amount
 
 
 class Environment:
