@@ -26,7 +26,7 @@ from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.shop_formats import has_instance, parse_instances
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
+from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of, refuse_doubts
 from camac_dra.utils.shop import NO_FAMILY, Shop
 from camac_dra.utils.tabular.header import find_header_with, folded
 from camac_dra.utils.tabular.limits import MAX_BYTES
@@ -82,12 +82,6 @@ def read_shops(path: str, *, limited: bool = True, legacy: bool = False) -> tupl
     for doubt in orders.doubts:
         warn_once(doubt)
     return orders.shops
-
-
-def refuse_doubts(doubts: Sequence[str], advice: str = "") -> None:
-    """Raise `TraceError` with all ``doubts``, if there are any, so that one more command can settle them."""
-    if doubts:
-        raise TraceError("\n".join(filter(None, dict.fromkeys([*doubts, advice]))))
 
 
 def select_shops(shops: Sequence[Shop], names: Sequence[str] | None, path: str) -> tuple[Shop, ...]:

@@ -46,9 +46,9 @@ from camac_dra.tables.sacct import with_sacct_roles
 from camac_dra.tables.slurm import is_sacct, truncation_warning
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
-from camac_dra.tables.table import Table, refuse_doubts
+from camac_dra.tables.table import Table
 from camac_dra.utils import shell
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import TraceError, refuse_doubts
 
 _MAX_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
 _MAX_STEPS = 2_000_000  # that --step may lead to

@@ -225,12 +225,6 @@ class Table:
             self.doubt(f"{faults}. That is about {lost:.1f}% of the demand. {remedy}")
 
 
-def refuse_doubts(doubts: Sequence[str]) -> None:
-    """Raise `TraceError` with a line for each doubt, if there are any."""
-    if doubts:
-        raise TraceError("\n".join(dict.fromkeys(doubts))) from None
-
-
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:
     """Read a file into a table of parsed columns.
 

@@ -7,7 +7,7 @@ exception can be pickled and sent between Ray processes.
 
 import difflib
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from numbers import Integral
 from typing import Any, ClassVar
 
@@ -213,6 +213,12 @@ def format_some_names(names: Iterable[str]) -> str:
 def escape_unprintable(text: str) -> str:
     """Escape control characters, which a terminal would obey."""
     return "".join(sign if sign.isprintable() else repr(sign)[1:-1] for sign in text)
+
+
+def refuse_doubts(doubts: Sequence[str], advice: str = "") -> None:
+    """Raise `TraceError` with all ``doubts``, if there are any, so that one more command can settle them."""
+    if doubts:
+        raise TraceError("\n".join(filter(None, dict.fromkeys([*doubts, advice])))) from None
 
 
 def float_or_nan(value: Any) -> float:

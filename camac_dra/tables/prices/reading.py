@@ -31,9 +31,9 @@ from camac_dra.tables.prices.options import PriceOptions, is_url
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.stamps import find_stamps
 from camac_dra.tables.prices.tariffs import with_weekdays_in_rows
-from camac_dra.tables.table import Table, refuse_doubts
+from camac_dra.tables.table import Table
 from camac_dra.utils import shell
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import TraceError, refuse_doubts
 
 _MAX_SHEETS = 5  # workbook sheets to try
 

@@ -24,7 +24,6 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.tables.order_table.option_rules import invalid_options
 from camac_dra.tables.order_table.options import ReadOptions
-from camac_dra.tables.orders import refuse_doubts
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
     CapabilityError,
@@ -34,6 +33,7 @@ from camac_dra.utils.errors import (
     check_integer,
     check_number,
     check_one_of,
+    refuse_doubts,
 )
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config

@@ -15,10 +15,9 @@ from camac_dra.tables.prices.reading import guess_prices
 from camac_dra.tables.prices.series import PriceTable
 from camac_dra.tables.prices.time_zones import seconds_of, zone_of_timestamps
 from camac_dra.tables.strict_csv import resolve_path
-from camac_dra.tables.table import refuse_doubts
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.errors import ConfigurationError, TraceError, refuse_doubts
 from camac_dra.utils.schema.traces import PriceTableConfig, SessionsConfig
 
 SECTION = "environment.dynamics.sessions"
