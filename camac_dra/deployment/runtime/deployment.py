@@ -119,8 +119,7 @@ class Deployment(DecisionLoop[Summary]):
         super().__init__(names, hosted, host, env.config, coordination, options, **keywords)
         if self._supervisor is None and _reads_own_rows(hosted):  # a user's agent may read all rows
             self._cleanup.enter_context(env.own_rows_only())
-        self._plant_thread = PlantThread()
-        self._plant_thread.stop = self._is_stopped
+        self._plant_thread = PlantThread(self._is_stopped)
         self._cleanup.callback(self._plant_thread.close)
         self.telemetry = Telemetry(env.resource_ids, env.agent_ids, shadow=self.options.shadow)
         self._shortfalls = shortfalls_for(env)

@@ -36,9 +36,9 @@ class PlantThread:
         problems: counts of the errors raised by calls.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, stop: Callable[[], bool] = lambda: False) -> None:
         """Start the thread."""
-        self.stop: Callable[[], bool] = lambda: False
+        self.stop = stop
         self.problems: Counter[str] = Counter()
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         threading.Thread(target=self._serve, name="plant", daemon=True).start()

@@ -103,8 +103,7 @@ class ShopDeployment(DecisionLoop[ShopSummary]):
         self._warned: dict[str, int] = {}  # the decision of each subject's latest warning
         self._warnings: Counter[str] = Counter()  # apart, so that they crowd out no error
         self._unsent: list[Operation] = []  # in the latest decision
-        self._plant_thread = PlantThread()
-        self._plant_thread.stop = self._is_stopped
+        self._plant_thread = PlantThread(self._is_stopped)
         self._cleanup.callback(self._plant_thread.close)
         self._telemetry = RuntimeTelemetry()
         self._metrics = RuntimeMetrics(agents) if ray.is_initialized() else None
