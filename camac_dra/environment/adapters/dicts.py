@@ -87,9 +87,8 @@ class ResourcePool:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
         """
         self._capacity_of(resource_id)
-        released = min(
-            check_amount(f"amount of {resource_id!r}", amount, ResourceError), self.allocated[resource_id]
-        )
+        amount = check_amount(f"amount of {resource_id!r}", amount, ResourceError)
+        released = min(amount, self.allocated[resource_id])
         self.allocated[resource_id] -= released
         return released
 
