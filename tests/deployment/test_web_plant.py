@@ -13,7 +13,6 @@ from typing import Any
 
 import numpy as np
 import pytest
-from urllib3 import Timeout
 
 from camac_dra.deployment.plants import WebPlant, http_client
 from camac_dra.deployment.plants.http_client import HttpClient, find_proxy
@@ -128,7 +127,7 @@ def test_invalid_or_unreachable_url_raises() -> None:
         pass
     for url, message in [
         (closed, "/state: the request failed with ConnectionRefusedError"),
-        ("http://a b", "the request failed with LocationParseError"),
+        ("http://a b", "must look like http://HOST:PORT/PATH"),
         ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1/...'"),
         (closed.replace("//", "//me:secret@"), f"^{closed}: the URL must not include a user name"),
     ]:
@@ -154,26 +153,27 @@ def test_slowly_streamed_response_times_out(monkeypatch: pytest.MonkeyPatch, sta
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "start",
-    [b"HTTP/1.1 200 OK\r\nSlow:", b"HTTP/1.1 200 OK\r\n\r\n"],
+    "starts",
+    [[b"HTTP/1.1 200 OK\r\nSlow:"], [b"HTTP/1.1 200 OK\r\n\r\n", b"\x16\x03\x03\x40\x00"]],
     ids=["tunnel", "TLS handshake"],
 )
-def test_deadline_covers_connecting_through_a_proxy(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+def test_deadline_covers_connecting_through_a_proxy(monkeypatch, starts: list[bytes]) -> None:
     def stall(listener: socket.socket) -> bool:
         """Return whether the client hangs up first."""
-        with listener.accept()[0] as connection, suppress(TimeoutError):
+        with listener.accept()[0] as connection, suppress(ConnectionError):
             connection.settimeout(20)
-            connection.recv(4096)
-            connection.sendall(start)
-            while connection.recv(4096):
-                pass
-            return True
-        return False
+            for start in starts:
+                connection.recv(4096)
+                connection.sendall(start)
+            for _ in range(400):  # every single read is answered in time
+                connection.sendall(b" ")
+                time.sleep(0.05)
+            return False
+        return True
 
     with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor(1) as pool:
         address = f"127.0.0.1:{listener.getsockname()[1]}"
         client = HttpClient(f"https://{address}", proxy=address)
-        client._get_pool().timeout = Timeout(60)  # as if every single read were answered in time
         monkeypatch.setattr(http_client, "TIMEOUT", 0.3)
         hung_up = pool.submit(stall, listener)
         with pytest.raises(PlantError, match=r"within 0\.3 s"):
@@ -302,6 +302,24 @@ def test_compressed_body_is_never_decompressed(monkeypatch: pytest.MonkeyPatch) 
             assert client.request("GET", "/").body == compressed
             client.request("GET", "/", on_line=lines.append)
     assert b"".join(lines) == compressed
+
+
+def test_size_limit_applies_to_each_streamed_line(monkeypatch: pytest.MonkeyPatch) -> None:
+    short, long = b" " * 999 + b"\n", b" " * 200_000 + b"\n"
+    lines = []
+    monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 100_000)
+    with serving(lambda request: request.reply(short * 200 + long)) as url:
+        with pytest.raises(PlantError, match="exceeds the limit"):
+            HttpClient(url).request("GET", "/", on_line=lines.append)
+    assert lines == [short] * 200
+
+
+def test_path_is_percent_encoded() -> None:
+    with (
+        serving(lambda request: request.reply(request.path)) as url,
+        closing(HttpClient(f"{url}/ä")) as client,
+    ):
+        assert client.request("GET", "/a b?zone=c d%2B").json() == "/%C3%A4/a%20b?zone=c%20d%2B"
 
 
 def test_streamed_lines_are_delivered_as_they_arrive() -> None:

@@ -6,7 +6,6 @@ machine only over HTTPS, and messages show no part of a URL that may hold a key.
 """
 
 import contextlib
-import io
 import ipaddress
 import json
 import os
@@ -14,20 +13,20 @@ import socket
 import ssl
 import threading
 import time
+import weakref
 from base64 import b64encode
-from collections.abc import Callable, Mapping
-from concurrent.futures import Future
-from contextvars import ContextVar
+from collections import deque
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
 from http.client import HTTPException
 from typing import Any
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import unquote_to_bytes, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
-from urllib3 import BaseHTTPResponse, HTTPConnectionPool, PoolManager, ProxyManager, Retry
+from urllib3 import BaseHTTPResponse, Retry
 from urllib3.connection import HTTPConnection, HTTPSConnection
-from urllib3.exceptions import ClosedPoolError, HTTPError, InvalidHeader, MaxRetryError
+from urllib3.exceptions import HTTPError, InvalidHeader, MaxRetryError
+from urllib3.util import Url, parse_url
 
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.threads import in_thread
@@ -37,7 +36,6 @@ TIMEOUT = 10.0  # seconds per request, including retries
 MAX_RESPONSE_BYTES = 2**26  # per response
 RETRY = Retry(total=3, status_forcelist=(429, 500, 502, 503, 504), allowed_methods=None, backoff_factor=0.2)
 MAX_RETRY_AFTER = 120.0  # seconds: the cap on Retry-After
-_POOL_SIZE = 64  # idle connections to keep; more than any plant has threads
 _PUBLIC = ("Content-Type", "Accept", "User-Agent")  # any other header is a credential
 _MIN_SECRET_LENGTH = 8  # a shorter text may occur in an answer by chance
 _TRANSPORT_ERRORS = (HTTPError, HTTPException, OSError, ValueError)
@@ -99,14 +97,14 @@ class HttpClient:
         self._token_name = token_name
         self._show_paths = show_paths
         self._target = _parse_url(url.rstrip("/"), "the address")
-        if self._target.username is not None or self._target.query:
+        if self._target.auth is not None or self._target.query:
             raise PlantError(
                 f"{self.url}: the URL must not include a user name or a query. To authenticate, set the "
                 "environment variable PLANT_TOKEN to a bearer token"
             )
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
-        self._server_name = server_name or self._target.hostname
-        proxy = proxy or find_proxy(url)
+        self._server_name = server_name or _host(self._target)
+        proxy = proxy or find_proxy(self._target.url)
         self._proxy = (
             _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
         )
@@ -115,8 +113,8 @@ class HttpClient:
                 f"cannot use the proxy configured for {self.url}: the proxy's URL must start with http://, "
                 f"not {self._proxy.scheme}://"
             )
-        self._pool: HTTPConnectionPool | None = None  # created on first use
-        self._pool_lock = threading.Lock()
+        self._idle: deque[HTTPConnection] = deque()  # at most one for each concurrent request
+        weakref.finalize(self, _close_all, self._idle)
         self._backoff: tuple[float, HttpResponse] | None = None  # the last Retry-After: end time, response
 
     def request(
@@ -153,7 +151,7 @@ class HttpClient:
         if token:
             headers["Authorization"] = f"Bearer {token}"
         has_token = bool(headers.keys() - _PUBLIC)
-        stays_local = self._proxy is None and _is_loopback(str(self._target.hostname))
+        stays_local = self._proxy is None and _is_loopback(_host(self._target))
         if (has_token or keys_in(path)) and self._tls is None and not stays_local:
             secret = self._token_name if has_token else "the key in the URL"
             raise PlantError(f"{self.url}: {secret} would be sent in clear text. Use https://")
@@ -162,8 +160,8 @@ class HttpClient:
             raise PlantError(f"{self.url}: the authentication token must be one line of ASCII characters")
         data = None if body is None else json.dumps(body).encode()
         request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, on_line, on_status)
-        # `RETRY` is applied here because urlopen would sleep past the deadline, drain bodies of any size,
-        # and forget Retry-After between requests.
+        # `RETRY` is applied here because urllib3's pools would sleep past the deadline, drain bodies of any
+        # size, and forget Retry-After between requests.
         retry = RETRY
         pause = 0.0
         while True:
@@ -183,198 +181,150 @@ class HttpClient:
 
     def close(self) -> None:
         """Close idle connections. A later request opens a new one."""
-        with self._pool_lock:
-            pool, self._pool = self._pool, None
-        if pool is not None:
-            pool.close()
+        _close_all(self._idle)
 
     def _send(self, request: _Request) -> HttpResponse:
         """Send a request, and once more if a reused keep-alive connection turns out to be broken."""
-        attempt = _Attempt(request.deadline)
         try:
-            try:
-                return self._exchange(request, attempt)
-            except _TRANSPORT_ERRORS as error:
-                if not (attempt.reused and isinstance(_root_cause(error), ConnectionError | ssl.SSLError)):
-                    raise
-            self.close()
-            return self._exchange(request, _Attempt(request.deadline))
+            if (connection := _take_open(self._idle)) is not None:
+                try:
+                    return self._exchange(connection, request)
+                except _TRANSPORT_ERRORS as error:
+                    if not isinstance(_root_cause(error), ConnectionError | ssl.SSLError):
+                        raise
+                self.close()
+            return self._exchange(self._connect(request.deadline), request)
         except _TRANSPORT_ERRORS as error:
             self.close()  # the other connections are probably broken too
             cause = _root_cause(error)
-            via = f" through the proxy {self._proxy.hostname}" if self._proxy else ""
+            reason = f"no complete response within {TIMEOUT:g} s" if type(cause) is TimeoutError else cause
+            via = f" through the proxy {self._proxy.host}" if self._proxy else ""
             raise PlantError(
                 f"{self._display_url(request.path)}: the request{via} failed with "
-                f"{type(cause).__name__}: {cause}"
+                f"{type(cause).__name__}: {reason}"
             ) from None
 
-    def _exchange(self, request: _Request, attempt: _Attempt) -> HttpResponse:
-        """Send one request and read its response. Then close the connection or return it to the pool."""
+    def _connect(self, deadline: float) -> HTTPConnection:
+        """Return a new connection. It is opened in a thread, since a name lookup has no timeout."""
+        peer = self._proxy or self._target
+        address = _host(peer), peer.port or (443 if peer.scheme == "https" else 80)
+        if self._tls is None:
+            connection = HTTPConnection(*address, timeout=TIMEOUT)
+        else:
+            connection = HTTPSConnection(
+                *address, timeout=TIMEOUT, ssl_context=self._tls, server_hostname=self._server_name
+            )
+            if self._proxy is not None:
+                login = _proxy_auth_headers(self._proxy)
+                connection.set_tunnel(str(self._target.host), self._target.port or 443, login)
+        opening = in_thread(connection.connect)
+        try:
+            opening.result(deadline - time.monotonic())
+        except BaseException:
+            _shut_down(connection.sock)  # ends a proxy's tunnel; `TIMEOUT` ends a TLS handshake
+            opening.add_done_callback(lambda _: connection.close())
+            raise
+        return connection
+
+    def _exchange(self, connection: HTTPConnection, request: _Request) -> HttpResponse:
+        """Send one request and read its response. Keep the connection only if that succeeds."""
         url = self._display_url(request.path)
-        with attempt, contextlib.closing(self._urlopen(request)) as response:
-            if request.on_status is not None:
-                request.on_status(response.status)
-            if request.on_line is not None and response.status == 200:
-                stream = io.BufferedReader(_ResponseStream(response))
-                for line in iter(partial(stream.readline, MAX_RESPONSE_BYTES), b""):
-                    request.on_line(line)
-            body = response.read(MAX_RESPONSE_BYTES + 1)
-            if len(body) > MAX_RESPONSE_BYTES:
-                raise PlantError(f"{url}: the response exceeds the limit of {MAX_RESPONSE_BYTES} bytes")
-            response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
+        try:
+            with (
+                _time_limit(connection.sock, request.deadline),
+                contextlib.closing(self._begin(connection, request)) as response,
+            ):
+                if request.on_status is not None:
+                    request.on_status(response.status)
+                body = _read_body(response, url, request.on_line if response.status == 200 else None)
+        except BaseException:
+            connection.close()
+            raise
+        self._idle.append(connection)
         retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
         secrets = [value.rpartition(" ")[2] for name, value in request.headers.items() if name not in _PUBLIC]
         for secret in (*secrets, *keys_in(request.path)):  # errors quote answers, which may repeat them
             body = body.replace(secret.encode(), b"...") if len(secret) >= _MIN_SECRET_LENGTH else body
         return HttpResponse(url, response.status, response.reason or "", body, retry_after)
 
-    def _urlopen(self, request: _Request) -> BaseHTTPResponse:
+    def _begin(self, connection: HTTPConnection, request: _Request) -> BaseHTTPResponse:
         """Send a request and return the response with its body unread."""
-        forwarded = self._proxy is not None and self._tls is None
-        while True:
-            with contextlib.suppress(ClosedPoolError):  # another thread called `close`; nothing was sent
-                return self._get_pool().urlopen(
-                    request.method,
-                    (self._target.geturl() if forwarded else self._target.path) + request.path,
-                    body=request.data,
-                    headers={**request.headers, "Host": self._target.netloc},
-                    retries=False,
-                    redirect=False,
-                    assert_same_host=False,
-                    preload_content=False,
-                    decode_content=False,  # never decompress, so a small body cannot outgrow the size limit
-                )
-
-    def _get_pool(self) -> HTTPConnectionPool:
-        with self._pool_lock:
-            if self._pool is None:
-                self._pool = self._create_pool()
-            return self._pool
-
-    def _create_pool(self) -> HTTPConnectionPool:
-        options: dict[str, Any] = {
-            "maxsize": _POOL_SIZE,
-            "timeout": TIMEOUT,
-            "socket_options": HTTPConnection.default_socket_options,  # TCP_NODELAY, also through a proxy
-        }
-        if self._tls is not None:
-            options |= {"ssl_context": self._tls, "server_hostname": self._server_name}
-        if self._proxy is None:
-            manager = PoolManager(**options)
-        else:
-            address = f"http://{_url_host(self._proxy)}:{self._proxy.port or 80}"  # without credentials
-            manager = ProxyManager(address, proxy_headers=_proxy_auth_headers(self._proxy), **options)
-        pool = manager.connection_from_host(_url_host(self._target), self._target.port, self._target.scheme)
-        pool.ConnectionCls = _Connection if self._tls is None else _TlsConnection
-        return pool
+        path = parse_url(self._target.url + request.path).request_uri  # percent-encoded
+        headers = {**request.headers, "Host": str(self._target.netloc)}
+        if self._proxy is not None and self._tls is None:
+            path = f"http://{self._target.netloc}{path}"
+            headers |= _proxy_auth_headers(self._proxy)
+        with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # the server may have answered early
+            connection.request(request.method, path, request.data, headers, preload_content=False)
+        return connection.getresponse()
 
     def _display_url(self, path: str) -> str:
         return self.url + path.partition("?")[0] if self._show_paths else self.url
 
 
-class _Attempt:
-    """A context manager that enforces a deadline on one attempt to connect, send and read the response.
-
-    If the deadline passes, the socket is shut down and the ``with`` block raises `TimeoutError`.
+@contextlib.contextmanager
+def _time_limit(sock: socket.socket, deadline: float) -> Iterator[None]:
+    """Shut down the socket if the deadline passes; the ``with`` block then raises `TimeoutError`.
 
     urllib3's own timeouts are not sufficient. They apply to each read separately, so they never expire while
     a server keeps sending a few bytes at a time.
-
-    Attributes:
-        reused: whether the connection had served an earlier request.
     """
+    expired = threading.Event()
+    # A duplicate stays valid when the response closes the socket, and bypasses TLS, which is not thread-safe.
+    duplicate = socket.fromfd(sock.fileno(), sock.family, sock.type)
 
-    current: ContextVar[_Attempt] = ContextVar("attempt")  # urlopen cannot pass arguments to a connection
+    def expire() -> None:
+        expired.set()
+        _shut_down(duplicate)
 
-    def __init__(self, deadline: float) -> None:
-        self.reused = False
-        self._deadline = deadline
-        self._expired = False
-        self._watching = contextlib.ExitStack()
-
-    def open(self, connect: Callable[[], socket.socket]) -> socket.socket:
-        """Return the socket from ``connect``. It runs in a thread, since a name lookup has no timeout."""
-        opening = in_thread(connect)
-        try:
-            return opening.result(self._deadline - time.monotonic())
-        except BaseException:
-            opening.add_done_callback(_close_late_socket)
-            raise
-
-    def watch(self, connection: _Connection, sock: socket.socket) -> None:
-        """Start a timer that shuts down the socket of ``connection`` when this attempt's deadline passes."""
-        connection.attempt = self
-        # A duplicate stays valid when TLS takes over the socket, and bypasses TLS, which is not thread-safe.
-        duplicate = self._watching.enter_context(socket.fromfd(sock.fileno(), sock.family, sock.type))
-        timer = threading.Timer(self._deadline - time.monotonic(), self._expire, (connection, duplicate))
-        timer.daemon = True
-        timer.start()
-        self._watching.callback(timer.cancel)
-
-    def _expire(self, connection: _Connection, sock: socket.socket) -> None:
-        self._expired = True
-        if connection.attempt is self:  # urllib3 hands it to the next request once the body has been read
-            with contextlib.suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
-
-    def __enter__(self) -> None:
-        self._token = self.current.set(self)
-
-    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
-        self.current.reset(self._token)
-        self._watching.close()
-        if self._expired or (error is not None and isinstance(_root_cause(error), TimeoutError)):
-            raise TimeoutError(f"no complete response within {TIMEOUT:g} s")
+    timer = threading.Timer(deadline - time.monotonic(), expire)
+    timer.daemon = True
+    timer.start()
+    try:
+        yield
+    finally:
+        timer.cancel()
+        duplicate.close()
+        if expired.is_set():
+            raise TimeoutError
 
 
-def _close_late_socket(opening: Future[socket.socket]) -> None:
-    if opening.exception() is None:
-        opening.result().close()
+def _shut_down(sock: socket.socket | None) -> None:
+    if sock is not None:
+        with contextlib.suppress(OSError):  # already closed
+            sock.shutdown(socket.SHUT_RDWR)
 
 
-class _Connection(HTTPConnection):
-    """An HTTP connection whose socket is shut down when the current `_Attempt` reaches its deadline."""
-
-    attempt: _Attempt | None = None  # the latest one on the open socket
-
-    def _new_conn(self) -> socket.socket:
-        """Open the socket, and watch it before a proxy's tunnel and TLS are set up on it."""
-        attempt = _Attempt.current.get()
-        sock = attempt.open(super()._new_conn)
-        attempt.watch(self, sock)
-        return sock
-
-    def request(self, *args: Any, **kwargs: Any) -> None:  # type: ignore[override]
-        attempt = _Attempt.current.get()
-        if self.is_closed:
-            self.connect()
-        elif self.attempt is not attempt:
-            attempt.reused = True
-            attempt.watch(self, self.sock)
-        super().request(*args, **kwargs)
+def _take_open(idle: deque[HTTPConnection]) -> HTTPConnection | None:
+    """Remove and return the latest idle connection that the server has not closed, if there is one."""
+    with contextlib.suppress(IndexError):
+        while not (connection := idle.pop()).is_connected:
+            connection.close()
+        return connection
+    return None
 
 
-class _TlsConnection(_Connection, HTTPSConnection):
-    """A `_Connection` with TLS, which checks the certificate as far as the SSL context requires."""
-
-    def connect(self) -> None:
-        super().connect()
-        self.is_verified = True  # or urllib3 warns about a kubeconfig's explicit insecure-skip-tls-verify
+def _close_all(idle: deque[HTTPConnection]) -> None:
+    while (connection := _take_open(idle)) is not None:
+        connection.close()
 
 
-class _ResponseStream(io.RawIOBase):
-    """A stream over a response's body, whose reads return as soon as some bytes are available."""
-
-    def __init__(self, response: BaseHTTPResponse) -> None:
-        self._response = response
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        data = self._response.read1(len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
+def _read_body(response: BaseHTTPResponse, url: str, on_line: Callable[[bytes], None] | None) -> bytes:
+    """Return a response's body, or else pass it to ``on_line``, with the size limit on each line."""
+    body = bytearray()
+    # Never decompress, so a small body cannot outgrow the size limit.
+    while data := response.read1(2**16, decode_content=False):
+        body += data
+        if len(body) > MAX_RESPONSE_BYTES:
+            raise PlantError(f"{url}: the response exceeds the limit of {MAX_RESPONSE_BYTES} bytes")
+        if on_line is not None and b"\n" in data:
+            *lines, body = body.split(b"\n")
+            for line in lines:
+                on_line(bytes(line) + b"\n")
+    if on_line is not None and body:
+        on_line(bytes(body))
+        body.clear()
+    return bytes(body)
 
 
 def plant_token() -> str:
@@ -405,25 +355,24 @@ def _is_within(host: str, *networks: str) -> bool:
     return False
 
 
-def _parse_url(url: str, label: str) -> SplitResult:
+def _parse_url(url: str, label: str) -> Url:
     with contextlib.suppress(ValueError):
-        parts = urlsplit(url)
-        if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
-            return parts
+        parts = parse_url(url)
+        if parts.scheme in ("http", "https") and parts.host and parts.port != 0:
+            return parts._replace(query=parts.query or None, fragment=None)
     raise PlantError(f"{label} must look like http://HOST:PORT/PATH, got {redact(url).rpartition('@')[2]!r}")
 
 
-def _url_host(url: SplitResult) -> str:
-    host = str(url.hostname)
-    return f"[{host}]" if ":" in host else host
+def _host(url: Url) -> str:
+    return str(url.host).strip("[]")
 
 
-def _proxy_auth_headers(proxy: SplitResult) -> dict[str, str]:
+def _proxy_auth_headers(proxy: Url) -> dict[str, str]:
     """Return the Proxy-Authorization header for the credentials in a proxy URL, if it has any."""
-    if proxy.username is None:
+    if proxy.auth is None:
         return {}
-    pair = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
-    return {"Proxy-Authorization": f"Basic {b64encode(pair.encode()).decode()}"}  # UTF-8, unlike make_headers
+    pair = unquote_to_bytes(proxy.auth if ":" in proxy.auth else f"{proxy.auth}:")
+    return {"Proxy-Authorization": f"Basic {b64encode(pair).decode()}"}  # UTF-8, unlike make_headers
 
 
 def _parse_retry_after(header: str) -> float:
