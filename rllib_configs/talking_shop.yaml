@@ -8,7 +8,7 @@ environment:
     kind: job_shop
     options:
       observation: own_route
-      shapes: [[10, 10], [14, 14], [18, 10], [28, 6]]  # small shops teach faster; the tall one prepares for large ones
+      shapes: [[12, 12], [12, 12], [14, 9], [16, 7], [20, 5]]  # small shops teach faster; the tall ones prepare for large ones
       bottleneck_share: 0.1
       evaluation:
         orders: builtin:job_shop/taillard.csv.gz
@@ -18,11 +18,10 @@ environment:
   observation_type: field
 
 model:
-  type: boards
-  message_size: 32
-  hidden_sizes: [32, 64]
+  type: timelines
+  hidden_sizes: [48, 64, 32]
   activation: relu
-  learning_rate: 0.008
+  learning_rate: 0.007
   gamma: 1.0
 
 training:
@@ -31,11 +30,13 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 8320
-  total_envs: 64
+  num_episodes: 33280
+  total_envs: 256
+  update_share: 0.4
+  message_dropout: 0.2
   batch_size: 3072
   num_epochs: 1
-  entropy_coeff: 0.06
+  entropy_coeff: 0.1
   evaluation_interval: null  # keeps the last weights: small shops would select some that fail in large ones
   evaluation_episodes: 80  # random shops per point of the curves, and the most shops of the test
   evaluation_time_limit: 900  # tabu search replans thousands of times if sigma is set
@@ -46,10 +47,5 @@ coordination:
 
 sizes:
   full:
-    model:
-      max_mean_notes: 28  # that of the tallest shape: longer training gains from seeing its boards unscaled
     training:
-      num_episodes: 38400
-      total_envs: 96
-      batch_size: 4096
-      evaluation_episodes: 128
+      num_episodes: 153600

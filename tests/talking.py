@@ -18,6 +18,11 @@ def talking_config(**options):
     return build_config("talking_shop", {f"{OPTIONS}.evaluation.orders": options.get("orders"), **settings})
 
 
+def with_boards(config):
+    """Return ``config`` with the network ``boards``."""
+    return config.with_value("model.type", "boards").with_value("model.message_size", 32)
+
+
 def random_agents(config, seed=0):
     """Return agents whose bids depend strongly on the notes."""
     team = PolicyMapping.of(VectorEnvironment(config.environment))

@@ -1,4 +1,4 @@
-"""The commands of ``make train CONFIG=talking_shop``."""
+"""The commands of ``make train``."""
 
 import json
 import re
@@ -42,7 +42,7 @@ def rows_of(run):
 def test_the_orders_learn_and_talk_over_the_bus(trained, root, tmp_path):
     run, screen = trained
     assert re.search(r"no_messages agents .*With all their messages dropped, the gap is \d", screen)
-    assert "Exchanged: 2.0 messages, 7.7 KiB per decision; 0.00 late or lost" in screen
+    assert "Exchanged: 2.0 messages, 19.9 KiB per decision; 0.00 late or lost" in screen
     rows = rows_of(run)
     gaps = {name: row["measures"]["gap"] for name, row in rows.items()}
     assert gaps["tabu"] < gaps["trained"] < min(gaps["untrained"], gaps["random"])
@@ -52,7 +52,7 @@ def test_the_orders_learn_and_talk_over_the_bus(trained, root, tmp_path):
 
     events = EventAccumulator(str(run / "deployed")).Reload()
     assert {point.value for point in events.Scalars("decision/learned_messages")} == {2}
-    assert {point.value for point in events.Scalars("decision/learned_bytes")} == {2 * 15 * 33 * 8}
+    assert {point.value for point in events.Scalars("decision/learned_bytes")} == {2 * 15 * 85 * 8}
 
     schedule = tmp_path / "schedule.csv"
     command("evaluate", "--checkpoint", run, "--heuristics", "none", "--schedule", schedule)
@@ -64,7 +64,7 @@ def test_training_changes_the_notes_and_muon_updates_the_matrices(trained):
     policy = load_policy(trained[0])
     before = with_starting_weights(policy).actors[0].torso.model
     for name, weight in network(trained[0]).named_parameters():
-        assert name == "bid.2.bias" or not torch.equal(weight, before.get_parameter(name))
+        assert name == "bid.4.bias" or not torch.equal(weight, before.get_parameter(name))
     checkpoint = read_checkpoint(find_checkpoint(trained[0], prefer_best=False))
     stored = str(checkpoint.optimizers) + str(checkpoint.state)
     assert "match_rms_adamw" in stored
@@ -92,7 +92,7 @@ def test_a_run_starts_from_trained_agents_and_resumes_with_a_worker_and_two_lear
     processes = ("--num_workers", 1, "--training.num_learners", 2)
     command("resume", tmp_path / "run", "--training.num_episodes", 96, *processes)
     last = network(tmp_path / "run/checkpoints/iteration_000003")
-    assert 0.0 < (last.encoder.weight - network(trained[0]).encoder.weight).abs().max() < 1e-4
+    assert 0.0 < (last.write.weight - network(trained[0]).write.weight).abs().max() < 1e-4
 
 
 def test_shops_whose_rows_would_not_fit_into_memory_are_refused(tmp_path, capsys):
@@ -110,12 +110,12 @@ def test_export_refuses_in_a_sentence(trained, tmp_path, capsys):
     ("words", "message"),
     [
         (f"{OPTIONS}.observation features", "needs a row for each operation"),
-        ("--model.type actor_critic", "must be boards or a BoardModel"),
+        ("--model.type actor_critic", "must be timelines, boards or a BoardModel"),
         ("--training.normalize_observations true", "needs training.normalize_observations false"),
         ("--training.algorithm PPO --training.optimizer adam", "needs training.algorithm AuctionPPO"),
         ("--training.algorithm PPO", "cannot be muon unless"),
-        ("--environment.message_loss 0.1", "message_loss: must be 0.0 .*use deploy --chaos"),
-        ("--model.message_size 1", "message_size must be .* at least 2"),
+        ("--environment.message_loss 0.1", "message_loss: must be 0.0 .*message_dropout or deploy --chaos"),
+        ("--model.type boards --model.message_size 1", "message_size must be .* at least 2"),
         (f"{OPTIONS}.evaluation.observation features", "needs a row for each operation"),
     ],
 )

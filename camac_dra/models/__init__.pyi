@@ -12,6 +12,7 @@ from .networks.attention import AttentionNetwork as AttentionNetwork
 from .networks.boards import BoardNetwork as BoardNetwork
 from .networks.communication import CommunicationNetwork as CommunicationNetwork
 from .networks.graph import GraphNeuralNetwork as GraphNeuralNetwork
+from .networks.timelines import TimelineNetwork as TimelineNetwork
 from .policy_loading import load_policy as load_policy
 from .policy_network import PolicyNetwork as PolicyNetwork
 from .value_networks import QNetwork as QNetwork

@@ -10,6 +10,7 @@ from camac_dra.models.deciding import Heard, decide_together
 from camac_dra.models.evaluation_mode import warn_about_layers
 from camac_dra.utils.errors import ModelError
 
+_METHODS = ("notes", "sum_notes", "scores")
 _SHAPE = (2, 3, 2)  # steps, agents and rows of the sample
 
 
@@ -29,9 +30,9 @@ def check_board_model(model: BoardModel, num_features: int) -> None:
         raise
     except Exception as error:  # a user's network can raise anything
         frames = traceback.extract_tb(error.__traceback__)
-        methods = [f"{each.name}, line {each.lineno}" for each in frames if each.name in ("notes", "scores")]
+        methods = [f"{each.name}, line {each.lineno}" for each in frames if each.name in _METHODS]
         raise ModelError(
-            f"{name} raised {type(error).__name__} in {next(iter(methods), 'a trial')}: {error}. It gets "
+            f"{name} raised {type(error).__name__} in {next(reversed(methods), 'a trial')}: {error}. It gets "
             f"{num_features} features, in float32 or float64, so register constant tensors as buffers"
         ) from error
     if not np.allclose(together, apart, rtol=1e-6, atol=1e-9, equal_nan=True):

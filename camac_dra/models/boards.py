@@ -12,6 +12,7 @@ import threading
 from abc import abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import chain
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ import torch
 from torch import nn
 from torch.func import functional_call
 
-from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, NUM_MARKERS, VALID
+from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, NUM_MARKERS, PackedRows
 from camac_dra.models.base import BaseModel
 from camac_dra.models.deciding import Audience, Decider, Heard, Prepared, decide_together
 from camac_dra.models.devices import device_of
@@ -42,6 +43,7 @@ class Reading(NamedTuple):
         board: (R,) each row's index into ``boards``.
         bidder: (R,) each row's bidder.
         at_stake: (Q,) the index of the row that each bidder bids for.
+        heard: (Q,) the share of the other agents whose notes have reached each bidder.
     """
 
     boards: torch.Tensor
@@ -51,6 +53,7 @@ class Reading(NamedTuple):
     board: torch.Tensor
     bidder: torch.Tensor
     at_stake: torch.Tensor
+    heard: torch.Tensor
 
 
 class BoardModel(BaseModel):
@@ -62,9 +65,22 @@ class BoardModel(BaseModel):
     the order in which processes add their notes changes no bid.
     """
 
-    @abstractmethod
     def notes(self, features: torch.Tensor) -> torch.Tensor:
         """Map the features (P, F) of rows to their notes (P, C). A note must depend on its row alone."""
+        raise ModelError(f"{type(self).__name__} must implement notes, or else sum_notes")
+
+    def sum_notes(
+        self, features: torch.Tensor, at_stake: torch.Tensor, board: torch.Tensor, num_boards: int
+    ) -> torch.Tensor:
+        """Return the sum (num_boards, C) of the `notes` on each ``board`` (P,).
+
+        Implement this instead of `notes` if they are mostly zeros, or depend on ``at_stake`` (P,), which is 1
+        in the rows that are bid for.
+        """
+        notes = self.notes(features)
+        if notes.ndim != 2 or len(notes) != len(features):
+            raise _shape_error(self, "notes", f"({len(features)}, size)", notes)
+        return sum_by(notes, board, num_boards)
 
     @abstractmethod
     def scores(self, reading: Reading) -> torch.Tensor:
@@ -91,13 +107,6 @@ def board_model_of(actor: Any) -> BoardModel | None:
     return model if isinstance(model, BoardModel) else None
 
 
-def without_padding(observations: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the rows (P, X) of observations (S, n, L, X), and each one's index among the S * n agents."""
-    rows = observations.reshape(-1, observations.shape[-1])
-    valid = np.flatnonzero(rows[:, VALID] > 0.0)
-    return rows.take(valid, axis=0), valid // observations.shape[-2]
-
-
 def post_notes(model: BoardModel, rows: torch.Tensor, step: torch.Tensor, num_steps: int) -> torch.Tensor:
     """Return the boards (S, M, C + 1) with the notes of ``rows`` (P, X). The last column counts the notes.
 
@@ -105,19 +114,23 @@ def post_notes(model: BoardModel, rows: torch.Tensor, step: torch.Tensor, num_st
     """
     if model.training:
         model.eval()  # see `EvaluationMode`
-    notes = model.notes(rows[:, :-NUM_MARKERS])
-    if notes.ndim != 2 or len(notes) != len(rows):
-        raise _shape_error(model, "notes", f"({len(rows)}, size)", notes)
     board = rows[:, BOARD].long()
     num_boards = int(board.max()) + 1 if len(board) else 1
     index = step * num_boards + board
-    sums = sum_by(notes, index, num_steps * num_boards)
+    sums = model.sum_notes(rows[:, :-NUM_MARKERS], rows[:, AT_STAKE], index, num_steps * num_boards)
+    if sums.ndim != 2 or len(sums) != num_steps * num_boards:
+        raise _shape_error(model, "sum_notes", f"({num_steps * num_boards}, size)", sums)
     counts = torch.bincount(index, minlength=len(sums))
     return torch.cat([sums, counts[:, None].to(sums)], dim=1).unflatten(0, (num_steps, num_boards))
 
 
 def read_boards(
-    model: BoardModel, boards: torch.Tensor, rows: torch.Tensor, step: torch.Tensor, bidder: torch.Tensor
+    model: BoardModel,
+    boards: torch.Tensor,
+    rows: torch.Tensor,
+    step: torch.Tensor,
+    bidder: torch.Tensor,
+    heard: torch.Tensor,
 ) -> torch.Tensor:
     """Return the scores (Q,), given the bidders' ``rows`` (R, X) with their ``step`` and ``bidder`` (R,)."""
     num_boards = boards.shape[1]
@@ -133,6 +146,7 @@ def read_boards(
         board=index_among_used[step * num_boards + rows[:, BOARD].long()],
         bidder=bidder,
         at_stake=rows[:, AT_STAKE].nonzero()[:, 0],
+        heard=heard,
     )
     scores = model.scores(reading)
     if scores.shape != reading.at_stake.shape:
@@ -147,7 +161,10 @@ def _shape_error(model: BoardModel, method: str, expected: str, actual: torch.Te
 
 @dataclass(frozen=True)
 class BoardDecider:
-    """The decision of some agents of a `BoardModel`. Their one message is the sum of their notes."""
+    """The decision of some agents of a `BoardModel`. Their one message is the sum of their notes.
+
+    It keeps the weights that the model has at its first use.
+    """
 
     model: BoardModel
     audience: Audience = "everyone"
@@ -157,7 +174,8 @@ class BoardDecider:
     def prepare(self, observations: np.ndarray) -> Prepared:
         """Return the boards (S, 1, M, C + 1) that the notes of observations (S, n, L, X) add up to."""
         num_steps, num_agents = observations.shape[:2]
-        rows, agent = without_padding(observations)
+        rows, sizes = PackedRows.of(observations)
+        agent = np.arange(sizes.size).repeat(sizes.ravel())
         boards = self._in_float64(post_notes, rows.astype(np.float64), agent // num_agents, num_steps)
         is_bidder = np.zeros(num_steps * num_agents, bool)
         is_bidder[agent[rows[:, AT_STAKE] > 0.0]] = True
@@ -173,18 +191,31 @@ class BoardDecider:
             boards = heard.messages.sum(axis=1)
             step = agent // is_bidder.shape[1]
             bidder = is_bidder.cumsum()[agent] - 1
-            scores[is_bidder] = self._in_float64(read_boards, boards, rows.astype(np.float64), step, bidder)
+            shares = np.full(is_bidder.sum(), heard.share)
+            inputs = boards, rows.astype(np.float64), step, bidder, shares
+            scores[is_bidder] = self._in_float64(read_boards, *inputs)
         return scores[..., None]
+
+    @cached_property
+    def _weights(self) -> dict[str, torch.Tensor]:
+        """The model's weights in float64, named as in a `_Call`. A tied one is listed for each layer."""
+        with _SWAP_LOCK:
+            return {
+                name: value.double()
+                for path, layer in self.model.named_modules(prefix="model")
+                for name, value in chain(
+                    layer.named_parameters(path, False), layer.named_buffers(path, False)
+                )
+                if value.is_floating_point()
+            }
 
     def _in_float64(self, function: Callable[..., torch.Tensor], *arguments: Any) -> np.ndarray:
         """Return ``function(model, *arguments)`` for arrays, with the model's weights in float64."""
-        device = device_of(self.model)
-        call = _Call(self.model, function)
-        tensors = tuple(torch.as_tensor(each, device=device) for each in arguments)
+        weights = self._weights
+        tensors = tuple(torch.as_tensor(each, device=device_of(self.model)) for each in arguments)
         with _SWAP_LOCK:
-            state = chain(call.named_parameters(), call.named_buffers())
-            weights = {name: value.double() for name, value in state if value.is_floating_point()}
-            return functional_call(call, weights, tensors).cpu().numpy()
+            result = functional_call(_Call(self.model, function), weights, tensors, tie_weights=False)
+        return result.cpu().numpy()
 
 
 class _Call(nn.Module):

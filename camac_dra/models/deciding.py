@@ -42,10 +42,12 @@ class Heard:
         messages: from neighbours, (B, n, M, C) in the order of the rows of a ``graph`` observation. From
             everyone, (B, m, ...) in any order, including the decider's own.
         mask: from neighbours, (B, n, M), false for slots without a message; otherwise None.
+        share: from everyone, the share of an agent's fellows whose messages are among these.
     """
 
     messages: np.ndarray
     mask: np.ndarray | None = None
+    share: float = 1.0
 
 
 class Decider(Protocol):

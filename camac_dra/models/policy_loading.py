@@ -230,7 +230,7 @@ def _transfer_obstacle(
         return (
             f"the observation shape must match training, got {trained_shape} in training and {new_shape} "
             f"here for {trained.model.type}. The number of rows may differ only if model.type is attention, "
-            "gnn, choice or boards"
+            "gnn, choice, timelines or boards"
         )
     return None
 

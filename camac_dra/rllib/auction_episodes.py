@@ -10,17 +10,21 @@ Axes: T steps, B environments, K capacity groups, R resources, Q bids.
 from typing import Any, NamedTuple
 
 import numpy as np
+import torch
 from ray.rllib.core.columns import Columns
 from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from scipy.sparse import coo_array
 from scipy.sparse.csgraph import connected_components
 
 from camac_dra.rllib.board_steps import cut_steps
-from camac_dra.rllib.episodes import LOWER_BIDS, LacksEpisodeData, RowCount
+from camac_dra.rllib.distributions import Auction
+from camac_dra.rllib.episodes import LOWER_BIDS, WEIGHTS, LacksEpisodeData, RowCount
 
 SCORES = "scores"  # column: the network's output at sampling time
 NUM_BIDS = "num_bids_sampled"  # metric of an env runner: the agent steps that were really made
+_STEP = "auction"  # column: `Bids.auction`
 _MIN_SPREAD = 0.02  # of the mean over the problems; keeps rounding errors and trifles small
+_MIN_ADVANTAGE, _MIN_SURPRISE = 0.2, 0.02  # give every step a chance in `sample_steps`, and bound its weight
 
 
 class Bids(NamedTuple):
@@ -107,7 +111,33 @@ def conflict_columns(
         Columns.ACTIONS: won,
         Columns.LOSS_MASK: lower_bids > 0 if whole_ranking else won | (wins_so_far < wins_so_far[last]),
         Columns.ADVANTAGES: advantages.take(bids.auction[rows]).astype(np.float32),
+        WEIGHTS: np.ones(len(rows), np.float32),
+        _STEP: bids.auction[rows],
     }
+
+
+def sample_steps(
+    columns: dict[str, np.ndarray], share: float, rng: np.random.Generator
+) -> dict[str, np.ndarray]:
+    """Return the `conflict_columns` of about a ``share`` of the steps, weighted to keep the gradient's mean.
+
+    A foregone win has almost no gradient. So a step's chance grows with its winners' surprise, and with the
+    size of its advantage.
+    """
+    if share == 1.0 or not len(columns[SCORES]):
+        return columns
+    auction = Auction(
+        Auction.inputs(torch.from_numpy(columns[SCORES]), torch.from_numpy(columns[LOWER_BIDS]))
+    )
+    misses = (1.0 - auction.logp(torch.empty(0)).exp().numpy()) * columns[Columns.LOSS_MASK]
+    _, first, step = np.unique(columns[_STEP], return_index=True, return_inverse=True)
+    advantages = columns[Columns.ADVANTAGES][first]
+    sizes = np.abs(advantages) / (advantages.std() or 1.0) + _MIN_ADVANTAGE
+    surprise = np.sqrt(np.bincount(step, misses**2)) * sizes + _MIN_SURPRISE
+    chances = np.minimum(share * surprise / surprise.mean(), 1.0)
+    rows = np.flatnonzero((rng.random(len(chances)) < chances)[step])
+    kept = {name: column.take(rows, axis=0) for name, column in columns.items()}
+    return kept | {WEIGHTS: (chances.mean() / chances[step[rows]]).astype(np.float32)}
 
 
 def _linked_bids(bids: Bids) -> np.ndarray:

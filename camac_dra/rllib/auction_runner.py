@@ -20,6 +20,7 @@ from ray.rllib.utils.metrics import (
 )
 
 from camac_dra.environment.allocation.serving import requesters
+from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions, can_list_bids
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.boards import board_model_of
@@ -29,9 +30,18 @@ from camac_dra.rllib.auction_episodes import (
     Bids,
     conflict_columns,
     rollout_advantages,
+    sample_steps,
     scaled_by_problem,
 )
-from camac_dra.rllib.board_steps import STEP_ROWS, StepRows, join_steps, pack_step
+from camac_dra.rllib.board_steps import (
+    STEP_ROWS,
+    StepRows,
+    check_rows,
+    cut_steps,
+    draw_losses,
+    join_steps,
+    pack_step,
+)
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.internals import needs_reset, runner_device, set_needs_reset
 from camac_dra.rllib.modules import BidderModule
@@ -97,6 +107,10 @@ class AuctionEnvRunner(ArrayEnvRunner):
     def _policy(self) -> str:
         return self._running.modules[0]
 
+    @property
+    def _has_boards(self) -> bool:
+        return board_model_of(self.module[self._policy].actor) is not None
+
     def _collect(
         self,
         *,
@@ -122,6 +136,11 @@ class AuctionEnvRunner(ArrayEnvRunner):
             raise CapabilityError(
                 f"rl_module_spec: PPOAuctions needs a network from network_spec, got {type(module).__name__}"
             )
+        if self.config.message_dropout and not self._has_boards:
+            raise ConfigurationError(
+                "message_dropout: must be 0 unless the network talks through boards, got "
+                f"{self.config.message_dropout}"
+            )
         if core.config.credit is not None:
             core.config.must_have("with PPOAuctions, which sums the agents' rewards", credit="individual")
         return core
@@ -132,6 +151,10 @@ class AuctionEnvRunner(ArrayEnvRunner):
         RLlib sizes batches and schedules by its own counters, which must not depend on the bids. There, an
         episode always counts as ``episode_length`` steps of all agents.
         """
+        dropout = self.config.message_dropout * (explore and not self.config.in_evaluation)
+        self._losses = np.tile(
+            draw_losses(dropout, self.num_envs // self._rollouts, self._noise), self._rollouts
+        )
         is_listed = can_list_bids(core) and not is_customised(self.env)
         steps, rewards = (self._play_listed if is_listed else self._play_padded)(core, explore)
         bids = Bids(*map(np.concatenate, zip(*(step.bids for step in steps), strict=True)))
@@ -147,6 +170,9 @@ class AuctionEnvRunner(ArrayEnvRunner):
         self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
         self.metrics.log_value(NUM_BIDS, len(bids.score), reduce="sum")
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
+        columns = sample_steps(columns, self.config.update_share, self._noise)
+        if step_rows is not None:
+            step_rows, columns[Columns.OBS] = cut_steps(step_rows, columns[Columns.OBS])
         return AuctionEpisodes(columns, num_steps, self._policy, step_rows)
 
     def _play_listed(self, core: VectorEnvironment, explore: bool) -> tuple[list[_Step], list[np.ndarray]]:
@@ -157,7 +183,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         while not auctions.is_over:
             env_index, agent, resource = auctions.bids
             auction = auctions.time * self.num_envs + env_index
-            decision = self._decide(auctions.observations(), env_index, agent, explore)
+            observations = (self._has_boards and auctions.packed_rows()) or auctions.observations()
+            decision = self._decide(observations, env_index, agent, explore)
             with self.env.noting_failure():
                 won = auctions.step(decision.amount)
             steps.append(decision.record(auction, one_hot.take(resource, axis=0), won))
@@ -196,15 +223,18 @@ class AuctionEnvRunner(ArrayEnvRunner):
         return steps, rewards
 
     def _decide(
-        self, observations: np.ndarray, env_index: np.ndarray, agent: np.ndarray, explore: bool
+        self, observations: np.ndarray | PackedRows, env_index: np.ndarray, agent: np.ndarray, explore: bool
     ) -> _Decision:
         """Return the bids of the Q listed agents, given everyone's ``observations`` (B, N, ...)."""
         module = self.module[self._policy]
-        if board_model_of(module.actor) is None:
+        if self._has_boards and isinstance(observations, np.ndarray):
+            observations = PackedRows.of(observations)
+            check_rows(observations, env_index, agent)
+        if isinstance(observations, PackedRows):
+            rows, own = pack_step(observations, env_index, agent, self._losses, self._noise)
+        else:
             by_agent = observations.reshape(-1, *observations.shape[2:])
             rows, own = None, by_agent.take(env_index * observations.shape[1] + agent, axis=0)
-        else:
-            rows, own = pack_step(observations, env_index, agent)
         scores = self._scores(module, own, rows)
         values = scores + self._noise.gumbel(size=len(scores)) if explore else scores
         amounts = module.actor.head.to_environment(torch.from_numpy(values))
@@ -226,7 +256,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         self.metrics.log_value(EPISODE_RETURN_MIN, returns.min(), reduce="min", window=1)
         self.metrics.log_value(EPISODE_RETURN_MAX, returns.max(), reduce="max", window=1)
 
-    @torch.no_grad()
+    @torch.inference_mode()
     def _scores(self, module: BidderModule, observations: np.ndarray, rows: np.ndarray | None) -> np.ndarray:
         if not len(observations):
             return np.zeros(0, np.float32)

@@ -20,12 +20,14 @@ from camac_dra.rllib.auction_episodes import SCORES, AuctionEpisodes
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.board_steps import STEP_ROWS, StepRows, join_steps, placeholder_step
 from camac_dra.rllib.distributions import Auction
-from camac_dra.rllib.episodes import LOWER_BIDS
+from camac_dra.rllib.episodes import LOWER_BIDS, WEIGHTS
 from camac_dra.rllib.module_parts import NETWORK
 from camac_dra.rllib.modules import BidderModule, NetworkSpec
 from camac_dra.rllib.third_party import is_vectorized
 from camac_dra.utils.config.requirements import MAX_SECONDS
 from camac_dra.utils.schema.training import ROLLOUTS_PER_PROBLEM
+
+AUCTION_OPTIONS = ("rollouts_per_problem", "scale_by_problem", "update_share", "message_dropout")
 
 
 class AuctionPPO(ArrayPPO):
@@ -46,6 +48,8 @@ class PPOAuctions(PPOArrays):
     """
 
     algorithm = AuctionPPO
+    update_share = 1.0  # on the class, since a stored configuration may lack these
+    message_dropout = 0.0
 
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class)
@@ -54,16 +58,17 @@ class PPOAuctions(PPOArrays):
         self.sample_timeout_s = MAX_SECONDS
         self.rollouts_per_problem = self.num_envs_per_env_runner = ROLLOUTS_PER_PROBLEM
         self.scale_by_problem = False
+        self.update_share, self.message_dropout = 1.0, 0.0
         self.use_critic = False
 
-    def training(
-        self, *, rollouts_per_problem: int | None = None, scale_by_problem: bool | None = None, **kwargs: Any
-    ) -> Self:
-        """Set PPO's options, and the two of the same names in the ``training`` section."""
-        if rollouts_per_problem is not None:
-            self.rollouts_per_problem = rollouts_per_problem
-        if scale_by_problem is not None:
-            self.scale_by_problem = scale_by_problem
+    def training(self, **kwargs: Any) -> Self:
+        """Set PPO's options, and four that are described in the ``training`` section.
+
+        These are ``rollouts_per_problem``, ``scale_by_problem``, ``update_share`` and ``message_dropout``.
+        """
+        for name in AUCTION_OPTIONS:
+            if (value := kwargs.pop(name, None)) is not None:
+                setattr(self, name, value)
         return super().training(**kwargs)
 
     def get_default_rl_module_spec(self) -> RLModuleSpec:
@@ -83,6 +88,10 @@ class PPOAuctions(PPOArrays):
                 "rollouts_per_problem: must be at least 2 and divide num_envs_per_env_runner "
                 f"({self.num_envs_per_env_runner}), got {rollouts}"
             )
+        if not 0.0 < self.update_share <= 1.0:
+            yield f"update_share: must be above 0 and at most 1, got {self.update_share}"
+        if not 0.0 <= self.message_dropout <= 1.0:
+            yield f"message_dropout: must be between 0 and 1, got {self.message_dropout}"
         if self.use_critic or self.lambda_ != 1.0:
             yield "use_critic, lambda_: PPOAuctions has no critic, so leave them at False and 1"
         if len(self.policies) > 1:
@@ -109,6 +118,7 @@ class ConflictsToBatch(ConnectorV2):
         inputs = batch[Columns.ACTION_DIST_INPUTS] = Auction.inputs(batch.pop(SCORES), batch[LOWER_BIDS])
         batch[Columns.ACTION_LOGP] = Auction(inputs).logp(batch[Columns.ACTIONS])
         standardize(batch[Columns.ADVANTAGES], module)
+        batch[Columns.ADVANTAGES] *= batch[WEIGHTS]
         batch[Columns.VALUE_TARGETS] = batch[Columns.ADVANTAGES]  # PPO's metrics read them
         return {module: batch}
 

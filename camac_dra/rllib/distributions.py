@@ -79,9 +79,12 @@ class Auction:
         self._inputs = inputs
 
     @staticmethod
-    def inputs(scores: torch.Tensor, lower_bids: torch.Tensor) -> torch.Tensor:
-        """Pack each row's score and its number of lower bids into RLlib's distribution inputs (Q, 2)."""
-        return torch.stack([scores, lower_bids.to(scores.dtype)], dim=1)
+    def inputs(scores: torch.Tensor, lower_bids: torch.Tensor, weights: Any = 1.0) -> torch.Tensor:
+        """Pack each row's score, number of lower bids and weight into RLlib's distribution inputs (Q, 3).
+
+        PPO's loss has no weights for rows, so `entropy` and `kl` apply them.
+        """
+        return torch.stack([scores, lower_bids.to(scores.dtype), weights * torch.ones_like(scores)], dim=1)
 
     @classmethod
     def from_logits(cls, logits: torch.Tensor, **kwargs: Any) -> Auction:
@@ -94,11 +97,12 @@ class Auction:
 
     def entropy(self, **kwargs: Any) -> torch.Tensor:
         """Return the entropy (Q,) of each row's choice, in nats."""
-        return (self._total.log() - self._mean(self._scores)).float()
+        return (self._total.log() - self._mean(self._scores)).float() * self._inputs[:, 2]
 
     def kl(self, other: Auction, **kwargs: Any) -> torch.Tensor:
         """Return the Kullback-Leibler divergence KL(self || other) (Q,) of each row's choice."""
-        return (self._mean(self._scores - other._scores) + (other._total / self._total).log()).float()
+        divergence = self._mean(self._scores - other._scores) + (other._total / self._total).log()
+        return divergence.float() * self._inputs[:, 2]
 
     @cached_property
     def _last(self) -> torch.Tensor:

@@ -21,6 +21,7 @@ TEAM = "team"  # column: `Fragment.team_observations`, if a centralised critic n
 DISCOUNTS = "agent_discounts"  # column: `Fragment.discounts`, unless all are gamma
 TRUNCATED = "agent_truncated"  # column: `Fragment.truncated`, if any agent was
 LOWER_BIDS = "lower_bids"  # column in auctions: the number of following rows that belong to the same conflict
+WEIGHTS = "row_weights"  # column in auctions: the inverse of a row's relative chance to be learned from
 
 
 class EpisodeDataError(CapabilityError, AttributeError):

@@ -1,7 +1,7 @@
 """The division of a learner's train batch into minibatches.
 
 A minibatch consists of whole blocks. A block is a row, a recurrent network's sequence, the bids of one
-conflict, those of one step if agents talk, or the consecutive steps that V-trace reads together.
+conflict, those that share a view if agents talk, or the consecutive steps that V-trace reads together.
 """
 
 import math
@@ -13,7 +13,7 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 
-from camac_dra.rllib.board_steps import STEP_ROWS, STEP_START, StepRows, concatenated_ranges
+from camac_dra.rllib.board_steps import STEP_ROWS, VIEW_START, StepRows, concatenated_ranges
 from camac_dra.rllib.episodes import LOWER_BIDS
 
 
@@ -95,8 +95,8 @@ def _across_epochs(rows: SampleBatch, size: int, count: int, reshuffle: bool) ->
 def _block_ends(rows: SampleBatch) -> torch.Tensor | None:
     """Return the index after each block's last row, or None if each entry of the first axis is a block."""
     if STEP_ROWS in rows:
-        steps = rows[Columns.OBS][:, STEP_START]
-        is_last = steps.diff(append=steps.new_tensor([-1])) != 0
+        views = rows[Columns.OBS][:, VIEW_START]
+        is_last = (views.diff(append=views.new_tensor([-1])) != 0) & (rows[LOWER_BIDS] == 0)
     elif LOWER_BIDS in rows:
         is_last = rows[LOWER_BIDS] == 0
     elif Postprocessing.ADVANTAGES in rows or Columns.SEQ_LENS in rows or Columns.LOSS_MASK not in rows:
@@ -109,8 +109,8 @@ def _block_ends(rows: SampleBatch) -> torch.Tensor | None:
 def _rows_of(blocks: torch.Tensor, ends: torch.Tensor | None) -> torch.Tensor:
     if ends is None:
         return blocks
-    starts = ends - ends.diff(prepend=ends.new_zeros(1))
-    return concatenated_ranges(starts[blocks], ends[blocks])[0]
+    sizes = ends.diff(prepend=ends.new_zeros(1))
+    return concatenated_ranges((ends - sizes)[blocks], sizes[blocks])[0]
 
 
 def _select(rows: SampleBatch, indices: torch.Tensor) -> SampleBatch:

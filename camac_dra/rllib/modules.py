@@ -39,7 +39,7 @@ from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.action_inputs import ActionInputs
 from camac_dra.rllib.board_steps import STEP_ROWS, score_spans
 from camac_dra.rllib.distributions import Auction
-from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, without_mask
+from camac_dra.rllib.episodes import JOINT, LOWER_BIDS, MASK, WEIGHTS, without_mask
 from camac_dra.rllib.module_parts import (
     CONVOLUTION,
     CRITIC,
@@ -346,7 +346,8 @@ class BidderModule(TorchRLModule, ValueFunctionAPI):
         return {Columns.ACTIONS: torch.from_numpy(bids)[:, None]}
 
     def _forward_train(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
-        return {Columns.ACTION_DIST_INPUTS: Auction.inputs(self.scores(batch), batch[LOWER_BIDS])}
+        inputs = Auction.inputs(self.scores(batch), batch[LOWER_BIDS], batch[WEIGHTS])
+        return {Columns.ACTION_DIST_INPUTS: inputs}
 
     def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:
         """Return zeros (rows,): RLlib's PPO requires this method even without a critic."""

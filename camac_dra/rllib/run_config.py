@@ -14,7 +14,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 
 from camac_dra.models.team import PolicyMapping
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
-from camac_dra.rllib.auctions import PPOAuctions
+from camac_dra.rllib.auctions import AUCTION_OPTIONS, PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.internals import LazyLogFolder
 from camac_dra.rllib.learners import RepeatedBatches, WholeEpochs
@@ -194,8 +194,7 @@ def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
     rows = env_steps * num_agents
     rows //= max(1, training.num_learners)
     if isinstance(config, PPOAuctions):
-        config.training(rollouts_per_problem=training.rollouts_per_problem)
-        config.training(scale_by_problem=training.scale_by_problem)
+        config.training(**training.model_dump(include=set(AUCTION_OPTIONS)))
     else:
         config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
     config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))

@@ -64,7 +64,7 @@ def test_any_division_into_processes_gives_the_schedule_of_evaluate(shop, per_pr
     spans, costs = play_on_a_local_bus(config, agents, per_process)
     np.testing.assert_array_equal(spans, evaluated(agents, config))
     num_peers = (7 - 1) // per_process
-    size = fit_to_data(config.environment).num_resources * 33 * 8
+    size = fit_to_data(config.environment).num_resources * 85 * 8
     assert {(each.learned_messages, each.learned_bytes, each.missed_messages) for each in costs} == {
         (num_peers, num_peers * size, 0)
     }
@@ -95,6 +95,17 @@ def test_a_slow_actors_notes_count_for_one_step_of_the_same_episode(sent, episod
         theirs.tell(sent, {BROADCASTS: np.ones((1, 1, 3, 2))})
         heard, cost = BroadcastExchange(ours, 3).run(np.zeros((1, 1, 2, 2)), inputs, ours.clock())
     assert (heard.messages.any(), cost.missed_messages) == (is_heard, 1)
+    assert heard.share == is_heard
+
+
+def test_the_share_heard_counts_orders_including_those_of_the_own_actor():
+    homes = {"a": "a", "b": "a", "c": "c", "d": "d", "e": "d"}
+    with MessageBus(backend="local") as bus:
+        ours, talker = (Channel(agents, homes, BROADCASTS, bus, retries=False) for agents in ([0, 1], [2]))
+        talker.tell(5, {BROADCASTS: np.ones((1, 1, 3, 2))})
+        inputs = DecisionInputs(SimpleNamespace(step=5), 1.0)
+        heard, _ = BroadcastExchange(ours, 3).run(np.zeros((1, 1, 3, 2)), inputs, ours.clock())
+    assert heard.share == 2 / 4
 
 
 @pytest.mark.parametrize("source", [DEAD, OUTDATED])

@@ -5,10 +5,10 @@ import pytest
 import torch
 
 from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, VALID
-from camac_dra.models import BoardNetwork, Heard, load_model
+from camac_dra.models import BoardModel, BoardNetwork, Heard, load_model
 from camac_dra.models.deciding import decide_together
 from camac_dra.utils.errors import ModelError
-from tests.talking import after_steps, random_agents, talking_config
+from tests.talking import after_steps, random_agents, talking_config, with_boards
 
 
 class FlatNotes(BoardNetwork):
@@ -46,6 +46,23 @@ class Float32Constant(BoardNetwork):
         return super().notes(features @ torch.eye(self.input_size))
 
 
+class WithoutNotes(BoardModel):
+    def scores(self, reading):
+        return reading.heard
+
+
+class SumsToOneBoard(BoardNetwork):
+    def sum_notes(self, features, at_stake, board, num_boards):
+        return self.notes(features).sum(0, keepdim=True)
+
+
+class TiedLayers(BoardNetwork):
+    def __init__(self, input_size, output_size):
+        super().__init__(input_size, output_size)
+        self.scale = self.shift
+        self.query.weight = self.base.weight
+
+
 class WithDropout(BoardNetwork):
     def __init__(self, input_size, output_size):
         super().__init__(input_size, output_size)
@@ -62,9 +79,11 @@ def observations(config):
     return after_steps(config, 4, num_envs=4).observations
 
 
-@pytest.fixture(scope="module")
-def decider(config):
-    return random_agents(config).actors[0].make_decider()
+@pytest.fixture(scope="module", params=["timelines", "boards"])
+def decider(config, request):
+    return (
+        random_agents(with_boards(config) if request.param == "boards" else config).actors[0].make_decider()
+    )
 
 
 def test_a_bid_depends_on_the_others_notes_and_only_bidders_have_scores(decider, observations):
@@ -78,7 +97,7 @@ def test_a_bid_depends_on_the_others_notes_and_only_bidders_have_scores(decider,
 
 def test_the_message_is_one_sum_for_any_number_of_agents(decider, observations):
     whole = decider.prepare(observations).message
-    assert whole.shape == (4, 1, 5, 33)
+    assert whole.shape == (4, 1, 5, 33 if isinstance(decider.model, BoardNetwork) else 85)
     assert whole[..., -1].sum() == observations[..., VALID].sum()
     parts = np.zeros_like(whole)
     for agent in range(9):
@@ -98,7 +117,8 @@ def test_scores_depend_on_no_padding_numbering_or_other_shop(decider, observatio
         np.testing.assert_allclose(scores[0, 8::-1], expected[index], atol=1e-12)
 
 
-def test_a_crowded_shop_looks_the_same_with_four_times_the_notes(decider, observations):
+def test_a_crowded_shop_looks_the_same_with_four_times_the_notes(config, observations):
+    decider = random_agents(with_boards(config)).actors[0].make_decider()
     prepared = decider.prepare(observations)
     few, many, more = (decider.act(prepared, Heard(times * prepared.message)) for times in (1, 10, 40))
     np.testing.assert_allclose(many, more, atol=1e-9)
@@ -107,7 +127,7 @@ def test_a_crowded_shop_looks_the_same_with_four_times_the_notes(decider, observ
 
 def test_the_setting_decides_from_which_load_on_boards_are_scaled(config, observations):
     def scores(limit):
-        agents = random_agents(config.with_value("model.max_mean_notes", limit))
+        agents = random_agents(with_boards(config).with_value("model.max_mean_notes", limit))
         return agents.actions(observations)
 
     np.testing.assert_array_equal(scores(100), scores(1000))
@@ -136,6 +156,8 @@ def test_one_agent_alone_cannot_act(config, observations):
     ("kind", "message"),
     [
         (FlatNotes, r"FlatNotes\.notes must return the shape"),
+        (WithoutNotes, "WithoutNotes must implement notes"),
+        (SumsToOneBoard, r"SumsToOneBoard\.sum_notes must return the shape"),
         (ColumnOfScores, r"ColumnOfScores\.scores must return the shape"),
         (Squeezed, r"must return the shape \(1,\), got \(\)"),
         (ReadsOtherBidders, "would bid differently in a deployment"),
@@ -147,6 +169,14 @@ def test_one_agent_alone_cannot_act(config, observations):
 def test_a_network_that_actors_could_not_run_alike_is_refused_when_it_is_built(config, kind, message):
     with pytest.raises(ModelError, match=message):
         random_agents(config.with_value("model.type", f"{__name__}.{kind.__name__}"))
+
+
+def test_tied_layers_decide_in_float64_and_stay_tied_in_float32(config, observations):
+    agents = random_agents(config.with_value("model.type", f"{__name__}.TiedLayers"))
+    assert np.isfinite(agents.actions(observations)).all()
+    model = agents.actors[0].torso.model
+    assert model.query.weight is model.base.weight
+    assert {weight.dtype for weight in model.parameters()} == {torch.float32}
 
 
 def test_a_warning_says_that_dropout_is_off(config, caplog):

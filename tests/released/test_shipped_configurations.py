@@ -13,9 +13,31 @@ from camac_dra.utils.config.config_file import read_config_file
 from camac_dra.utils.config.config_loader import SHIPPED, build_config
 
 RELEASED = Path(__file__).with_name("run_names.json")
+TALKING_SHOP = {
+    "environment.dynamics.options.shapes": [[10, 10], [14, 14], [18, 10], [28, 6]],
+    "model.type": "boards",
+    "model.message_size": 32,
+    "model.hidden_sizes": [32, 64],
+    "model.learning_rate": 0.008,
+    "training.num_episodes": 8320,
+    "training.total_envs": 64,
+    "training.update_share": 1.0,
+    "training.message_dropout": 0.0,
+    "training.batch_size": 3072,
+    "training.entropy_coeff": 0.06,
+}
 # The settings that a command had when its runs were stored, if they have been corrected since.
 RELEASED_SETTINGS = {
     "simple_spread": {"environment.factory": "mpe2.simple_spread_v3.parallel_env"},
+    "talking_shop": TALKING_SHOP,
+    "talking_shop --size full": {
+        **TALKING_SHOP,
+        "model.max_mean_notes": 28,
+        "training.num_episodes": 38400,
+        "training.total_envs": 96,
+        "training.batch_size": 4096,
+        "training.evaluation_episodes": 128,
+    },
     "iot --size full": {
         "model.learning_rate": 0.004,
         "training.switch_cost": 0.0,

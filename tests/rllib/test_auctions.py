@@ -26,12 +26,13 @@ from camac_dra.rllib.auction_episodes import (
     Bids,
     conflict_columns,
     rollout_advantages,
+    sample_steps,
     scaled_by_problem,
 )
 from camac_dra.rllib.auction_runner import AuctionEnvRunner
 from camac_dra.rllib.auctions import ConflictsToBatch
 from camac_dra.rllib.distributions import Auction
-from camac_dra.rllib.episodes import LOWER_BIDS
+from camac_dra.rllib.episodes import LOWER_BIDS, WEIGHTS
 from camac_dra.rllib.minibatches import minibatches
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
@@ -101,6 +102,29 @@ def test_conflicts_link_bids_by_capacity_and_rank_them_down_to_the_last_winner()
     assert columns[Columns.ADVANTAGES].tolist() == [10, 10, 20, 20, 20, 20]
     episodes = AuctionEpisodes(columns, 10, "shared")
     assert [part.agent_steps() for part in (episodes[:5], episodes[5:])] == [2, 4]
+
+
+def test_sampled_steps_keep_the_mean_gradient_and_prefer_surprising_winners():
+    rng = np.random.default_rng(0)
+    count = 40_000  # steps, each with two rivals
+    scores = rng.normal(0.0, 3.0, (count, 2)).astype(np.float32)
+    values = scores + rng.gumbel(size=scores.shape)
+    won = values == values.max(axis=1, keepdims=True)
+    step = np.arange(count).repeat(2)
+    bids = Bids(step, step, scores.ravel(), values.ravel(), np.ones((2 * count, 1), bool), won.ravel())
+    columns = conflict_columns(bids, rng.normal(size=(count, 1)))
+    kept = sample_steps(columns, 0.3, rng)
+
+    def miss(rows):
+        winner, loser = rows[SCORES].reshape(-1, 2).T
+        return 1.0 / (1.0 + np.exp(winner - loser))
+
+    assert kept[LOWER_BIDS].tolist() == [1, 0] * (len(kept[SCORES]) // 2)
+    assert 0.2 < len(kept[SCORES]) / len(columns[SCORES]) <= 0.3
+    assert miss(kept).mean() > 2.0 * miss(columns).mean()
+    assert (kept[WEIGHTS][::2] * miss(kept)).mean() == pytest.approx(miss(columns).mean(), rel=0.03)
+    assert kept[WEIGHTS].mean() == pytest.approx(1.0, abs=0.08)
+    assert sample_steps(columns, 1.0, rng) is columns
 
 
 def test_the_baseline_is_the_mean_of_the_rollouts_of_one_problem():

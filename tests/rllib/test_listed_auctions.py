@@ -47,7 +47,7 @@ def sampled(config, *, explore=True, ties=False, prepare=lambda env: None):
             seen.append([schedule.spans.tolist() for schedule in env.core.schedules])
 
     problem = config.environment.model_dump(exclude_unset=True)
-    network = network_spec(type="boards") if config.model.type == "boards" else network_spec(hidden_sizes=[8])
+    network = network_spec(type=config.model.type, hidden_sizes=[8])
     settings = (
         PPOAuctions()
         .environment(RLlibEnvironment, env_config=problem)
@@ -55,7 +55,7 @@ def sampled(config, *, explore=True, ties=False, prepare=lambda env: None):
         .rl_module(rl_module_spec=network)
         .callbacks(Watcher)
         .env_runners(num_env_runners=0, num_envs_per_env_runner=24)
-        .training(gamma=0.9, rollouts_per_problem=4)
+        .training(gamma=0.9, rollouts_per_problem=4, message_dropout=config.training.message_dropout)
         .fault_tolerance(restart_failed_sub_environments=True)
         .debugging(seed=0)
     )

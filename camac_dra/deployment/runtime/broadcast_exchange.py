@@ -50,7 +50,9 @@ class BroadcastExchange:
             learned_bytes=len(peers) * own.nbytes,
             missed_messages=int((channel.steps[peers] < step).sum()),
         )
-        return Heard(np.concatenate([heard[party] for party in sorted(heard)], axis=1)), cost
+        num_unheard = np.isin(channel.party_of, list(heard), invert=True).sum()
+        share = 1.0 - num_unheard / max(len(channel.party_of) - 1, 1)
+        return Heard(np.concatenate([heard[party] for party in sorted(heard)], axis=1), share=share), cost
 
     def _is_well_formed(self, payload: Any, peer: int, own: np.ndarray) -> bool:
         count = len(self._channel.members(peer)) if self._num_boards is None else 1

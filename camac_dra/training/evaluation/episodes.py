@@ -284,8 +284,9 @@ def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
         return False
     from camac_dra.models.acting import JointPolicy
     from camac_dra.models.distributions import ScoreHead
+    from camac_dra.training.evaluation.without_messages import WithoutMessages
 
-    if type(policy) is not JointPolicy or is_customised(policy):  # our own subclasses record or learn
+    if type(policy) not in (JointPolicy, WithoutMessages) or is_customised(policy):  # others record or learn
         return False
     return isinstance(policy.actors[0].head, ScoreHead)
 

@@ -1,11 +1,11 @@
 """The ablation of talking agents in which all messages are dropped."""
 
-from typing import Any
-
 import numpy as np
 import torch
 
+from camac_dra.environment.observations.board_rows import AT_STAKE
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.deciding import Heard
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
 
 
@@ -30,16 +30,9 @@ class WithoutMessages(JointPolicy):
             return None
         return cls(policy.actors, policy.team, policy.config, policy.action_mode)
 
-    def requests(self, env: Any) -> np.ndarray:
-        """Return the requests (B, N, R). With boards, each bidder is alone in an environment."""
-        if not self.has_boards:
-            return super().requests(env)
-        is_bidder = env.state.offer.most.any(axis=2)  # (B, N)
-        actions = np.zeros((*is_bidder.shape, 1), np.float32)
-        actions[is_bidder] = self.actions(env.observations[is_bidder][:, None])[:, 0]
-        return env.requests_from_actions(actions)
-
     def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
+        if self.has_boards:
+            return torch.from_numpy(self._lone_scores(observations.cpu().numpy()))
         alone = super()._head_inputs
         if self.audience != "everyone":
             own_rows = torch.zeros_like(observations)
@@ -47,3 +40,13 @@ class WithoutMessages(JointPolicy):
             return alone(own_rows, agents)
         agents = np.arange(observations.shape[1]) if agents is None else agents
         return torch.cat([alone(observations[:, [i]], agents[[i]]) for i in range(len(agents))], dim=1)
+
+    def _lone_scores(self, observations: np.ndarray) -> np.ndarray:
+        """Return the scores (B, n, 1) of bidders that are each alone in an environment."""
+        is_bidder = observations[..., AT_STAKE].any(axis=2)
+        scores = np.zeros((*is_bidder.shape, 1))
+        if is_bidder.any():
+            decider = self.actors[0].make_decider()
+            prepared = decider.prepare(observations[is_bidder][:, None])
+            scores[is_bidder] = decider.act(prepared, Heard(prepared.message, share=0.0))[:, 0]
+        return scores

@@ -338,11 +338,13 @@ _ADDED_SETTINGS = (
     "training.clip_reward_outliers",
     "training.initial_checkpoint",
     "training.check_workers",
+    "training.message_dropout",
     "training.rollouts_per_problem",
     "training.scale_by_problem",
     "training.switch_cost",
     "training.team_reward",
     "training.total_envs",
+    "training.update_share",
 )
 
 

@@ -87,6 +87,7 @@ class If(Enum):
     GNN = "model.network", "is", "gnn"
     COMMUNICATES = "model.network", "is", "communication", "boards"
     BOARDS = "model.network", "is", "boards"
+    NOTES = "model.network", "is", "timelines", "boards", _DOTTED
     CUSTOM_NETWORK = "model.network", "is", _DOTTED
     # Credit and agreement
     NOT_FAIRNESS = "environment.reward_function", "is not", "fairness"
@@ -108,7 +109,7 @@ class If(Enum):
 
     def holds(self, value: Any) -> bool:
         """Return whether this condition is met when the setting that it tests has the given ``value``."""
-        listed = "." in value if self._given == (_DOTTED,) else value in self._values
+        listed = value in self._values or (_DOTTED in self._values and "." in value)
         return listed == (self._verb == "is")
 
     def __str__(self) -> str:

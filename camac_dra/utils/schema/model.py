@@ -31,11 +31,12 @@ NETWORKS = {  # trained by PPO; to add one, write its module and list it here
     "communication": "camac_dra.models.networks.communication.CommunicationNetwork",
     "choice": "camac_dra.models.networks.choice.ChoiceNetwork",
     "boards": "camac_dra.models.networks.boards.BoardNetwork",
+    "timelines": "camac_dra.models.networks.timelines.TimelineNetwork",
 }
 KNOWN_MODELS = ChainMap(NETWORKS, {name: spec.learner for name, spec in ALGORITHM_SPECS.items()})
 ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
 # The observations that networks require
-_OBSERVATION_TYPES = {**dict.fromkeys(ENTITY_MODELS, "graph"), "choice": "field", "boards": "field"}
+_OBSERVATION_TYPES = {name: "graph" if name in ENTITY_MODELS else "field" for name in NETWORKS}
 
 Share = Annotated[float, Field(gt=0, le=1)]
 
@@ -55,8 +56,8 @@ class ModelConfig(Section):
         "Choose the model: actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a "
         "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), "
         "communication (PPO; agents observe themselves and their neighbours' learned messages), choice "
-        "(PPO; for scenarios with one row of features per action), boards (AuctionPPO; orders that know only "
-        "their own routes post learned notes), dqn (discrete and multi_discrete "
+        "(PPO; for scenarios with one row of features per action), timelines or boards (AuctionPPO; orders "
+        "that know only their own routes post learned notes), dqn (discrete and multi_discrete "
         "actions), vdn or qmix (DQN on the value of the whole team), sac (continuous actions), "
         "market (agents learn the value of waiting, and trade), "
         "auction (agents learn the value of winning; the highest bid takes all), evolution (evolution "

@@ -111,6 +111,21 @@ class TrainingConfig(Section):
         "count alike. Order books always do.",
         If.AUCTIONS,
     )
+    update_share: Annotated[float, Field(gt=0, le=1)] = setting(
+        1.0,
+        "Learn from about this share of the sampled steps. Those with surprising winners are preferred, and "
+        "weighted so that the gradient keeps its mean.",
+        If.AUCTIONS,
+        resumable=True,
+    )
+    message_dropout: Probability = setting(
+        0.0,
+        "In this share of the training problems, bidders miss the notes of some or all other agents. That "
+        "prepares them for lost messages.",
+        If.AUCTIONS,
+        If.NOTES,
+        resumable=True,
+    )
     num_learners: CountOrZero = setting(
         0,
         "Set the number of learner processes, each of which uses num_gpus. With 0, the main process does "

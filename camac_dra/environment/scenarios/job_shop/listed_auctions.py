@@ -11,6 +11,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, is_unmodified_shop
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment, end_episodes, has_plain_rewards
@@ -62,6 +63,10 @@ class ListedAuctions:
         features = self._shop.features(self._env.state)  # whose world changes in place
         assert features is not None
         return features
+
+    def packed_rows(self) -> PackedRows | None:
+        """Return the `BiddingShop.packed_rows` of the current step."""
+        return self._shop.packed_rows(self._env.state)
 
     def step(self, amounts: np.ndarray) -> np.ndarray:
         """Award the machines by the bids' ``amounts`` (Q,), as ``highest_bid`` does. Return the win mask."""

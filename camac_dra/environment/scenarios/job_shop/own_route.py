@@ -8,7 +8,7 @@ Axes: B environments, N orders, L operations per order, X columns.
 
 import numpy as np
 
-from camac_dra.environment.observations.board_rows import NUM_MARKERS
+from camac_dra.environment.observations.board_rows import NUM_MARKERS, PackedRows
 from camac_dra.environment.scenarios.job_shop.outlook import ShopView
 from camac_dra.utils.compilation import compiled
 
@@ -36,12 +36,24 @@ def describe_routes(shops: ShopView, bidding: np.ndarray, num_rows: int | None =
     """
     num_rows = max(num_rows or 0, int(shops.length.max()))
     observations = np.zeros((*bidding.shape, num_rows, NUM_ROUTE_COLUMNS), np.float32)
-    _describe_routes(shops, bidding, observations.view(_ROW))
+    starts = num_rows * np.arange(bidding.size).reshape(bidding.shape)
+    _describe_routes(shops, bidding, starts, observations.view(_ROW).reshape(-1))
     return observations
 
 
+def pack_routes(shops: ShopView, bidding: np.ndarray) -> PackedRows:
+    """Return the rows of `describe_routes` without padding."""
+    is_running = (shops.arrival > 0.0) & (shops.begun > 0)
+    sizes = shops.length - shops.begun + is_running
+    starts = sizes.cumsum().reshape(sizes.shape) - sizes
+    rows = np.empty((sizes.sum(), NUM_ROUTE_COLUMNS), np.float32)
+    _describe_routes(shops, bidding, starts, rows.view(_ROW).reshape(-1))
+    return PackedRows(rows, sizes)
+
+
 @compiled
-def _describe_routes(shops: ShopView, bidding: np.ndarray, rows: np.ndarray) -> None:
+def _describe_routes(shops: ShopView, bidding: np.ndarray, starts: np.ndarray, rows: np.ndarray) -> None:
+    """Fill each order's ``rows``, from the index in ``starts`` (B, N) on."""
     for env, order in np.ndindex(bidding.shape):
         upcoming, length = shops.begun[env, order], shops.length[env, order]
         rest = shops.arrival[env, order]
@@ -50,7 +62,7 @@ def _describe_routes(shops: ShopView, bidding: np.ndarray, rows: np.ndarray) -> 
         for step in range(first, length):
             time = rest if step < upcoming else shops.time[env, order, step]
             tail = shops.work[env, order, step + 1]
-            row = rows[env, order, step - first, 0]
+            row = rows[starts[env, order] + step - first]
             row.time = time - 1.0
             row.head = head / _SCALE - 1.0
             row.tail = tail / _SCALE - 1.0

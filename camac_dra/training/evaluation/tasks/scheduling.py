@@ -83,8 +83,8 @@ class SchedulingTask(AllocationTask):
         observation = getattr(_options(self.config.environment), "observation", None)
         if observation == OWN_ROUTE and not has_boards(self.config.model):
             raise ConfigurationError(
-                f"model.type: must be boards or a BoardModel if the orders observe their {OWN_ROUTE}, got "
-                f"{self.config.model.type!r}. Start from --config talking_shop"
+                "model.type: must be timelines, boards or a BoardModel if the orders observe their "
+                f"{OWN_ROUTE}, got {self.config.model.type!r}. Start from --config talking_shop"
             )
         super().check_env(env)
 

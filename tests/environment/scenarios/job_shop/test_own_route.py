@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, VALID
+from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, VALID, PackedRows
 from camac_dra.environment.scenarios.job_shop.events import expected_time
 from camac_dra.environment.scenarios.job_shop.own_route import ROUTE_FEATURES
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -88,3 +88,11 @@ def test_each_bidder_has_one_row_at_stake_in_ragged_shops(seed, tmp_path):
         np.testing.assert_array_equal(np.argwhere(invited), np.column_stack([envs, orders, machines]))
         env.step_requests(env.state.offer.most)
     assert not env.observations.any()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_packed_rows_are_the_observations_without_padding(seed, tmp_path):
+    config = talking_config(orders=str(awkward_orders(tmp_path / "orders.csv", seed)), sigma=0.3)
+    for steps in (0, 2, 7, 15):
+        env = after_steps(config, steps, num_envs=4)
+        np.testing.assert_equal(env.dynamics.packed_rows(env.state), PackedRows.of(env.observations))
