@@ -165,10 +165,6 @@ def worth_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
     return least_slack(patience, value) + rank[:, None] * int(patience.max())
 
 
-# Maps a number of ranks (B, N or 1) to the part of each queue (B, N) that lies within those first ranks.
-QueuePrefix = Callable[[np.ndarray], np.ndarray]
-
-
 class Pools:
     """Distributes each group's capacity over its members' queued work, in priority order.
 
@@ -179,47 +175,45 @@ class Pools:
     def __init__(self, groups: Groups) -> None:
         """Prepare to distribute the capacity of K ``groups``; an agent may belong to several of them."""
         self._groups = groups
-        self.members = groups.members.T  # (N, K)
-        self.partitioned = groups.disjoint and groups.covered
+        self._members = groups.members.T  # (N, K)
+        self._partitioned = groups.disjoint and groups.covered
         # (N,) each agent's group, or (1,) if there is only one group
-        self.group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
+        self._group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
 
-    def served(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Serve queued work in priority order, and return the pair ``(amounts, cut_off_ranks)``.
+    def served(self, work: np.ndarray, units: np.ndarray) -> np.ndarray:
+        """Serve queued work in priority order, and return the amount (B, N) served for each agent.
 
         Args:
-            prefix: given a number k, returns each agent's work (B, N) in the first k priority ranks.
-            units: (B, K) the capacity of each group.
-
-        Returns:
-            amounts: (B, N) the work served for each agent.
-            cut_off_ranks: (B, K) for each group, the first priority rank that is not fully served. These
-                ranks are computed only if every agent is in exactly one group, and are zero otherwise.
+            work: (B, N, L + 1) entry k is each agent's work in the first k of L priority ranks.
+            units: (B or 1, K) the capacity of each group.
         """
-        if not self.partitioned:
-            return self._serve_rank_by_rank(prefix, num_ranks, units), np.zeros(units.shape, int)
-        members = self.members
-        group = self.group
+        units = np.broadcast_to(units, (len(work), units.shape[1]))
+        if not self._partitioned:
+            return self._serve_rank_by_rank(work, units)
+        members = self._members
+        num_ranks = work.shape[2] - 1
+
+        def work_before(ranks: np.ndarray) -> np.ndarray:
+            return np.take_along_axis(work, ranks[:, self._group, None], axis=2)[..., 0]
+
         fits = np.zeros(units.shape, int)
         beyond = np.full(units.shape, num_ranks)
         for _ in range((num_ranks - 1).bit_length()):
             middle = (fits + beyond) // 2
-            here = prefix(middle[:, group]) @ members <= units
+            here = work_before(middle) @ members <= units
             fits = np.where(here, middle, fits)
             beyond = np.where(here, beyond, middle)
-        full = prefix(fits[:, group])
-        part = prefix(fits[:, group] + 1) - full
+        full = work_before(fits)
+        part = work_before(fits + 1) - full
         left = units - full @ members
-        demand = part @ members
-        share = np.clip(left / np.maximum(demand, SMALLEST), 0.0, 1.0)
-        return full + part * share[:, group], fits + (demand <= left)
+        share = np.clip(left / np.maximum(part @ members, SMALLEST), 0.0, 1.0)
+        return full + part * share[:, self._group]
 
-    def _serve_rank_by_rank(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> np.ndarray:
+    def _serve_rank_by_rank(self, work: np.ndarray, units: np.ndarray) -> np.ndarray:
         """Serve queued work one priority rank at a time, and return the amount served per agent (B, N)."""
-        before = done = prefix(np.zeros((len(units), 1), int))
-        for rank in range(1, num_ranks + 1):
-            now = prefix(np.full((len(units), 1), rank))
-            left = np.maximum(units - done @ self.members, 0.0)
-            done = done + proportional((now - before)[..., None], left[..., None], self._groups)[..., 0]
-            before = now
+        done = work[..., 0].copy()
+        for rank in range(work.shape[2] - 1):
+            left = np.maximum(units - done @ self._members, 0.0)
+            wanted = work[..., rank + 1] - work[..., rank]
+            done = done + proportional(wanted[..., None], left[..., None], self._groups)[..., 0]
         return done

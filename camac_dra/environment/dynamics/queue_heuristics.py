@@ -65,8 +65,8 @@ class LeastSlack(Heuristic):
         return requested
 
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
-        """Return the amount (B, N) of one resource that each agent gets; see `_serve_in_order`."""
-        return _serve_in_order(self._pools, demand_by_rank, env.state.capacity[:, :, resource])
+        """Return the amount (B, N) of one resource that each agent gets; see `Pools.served`."""
+        return self._pools.served(demand_by_rank, env.state.capacity[:, :, resource])
 
 
 class OldestFirst(LeastSlack):
@@ -109,7 +109,7 @@ class FixedQuotas(LeastSlack):
 
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         pool = env.state.capacity[:, : env.config.constraints.num_groups, resource].sum(axis=1)  # (B or 1,)
-        return _serve_in_order(self._teams, demand_by_rank, pool[:, None] * self._quota_shares[:, resource])
+        return self._teams.served(demand_by_rank, pool[:, None] * self._quota_shares[:, resource])
 
 
 class QuotasLent(FixedQuotas):
@@ -124,25 +124,9 @@ class QuotasLent(FixedQuotas):
     def _allocate(self, env: VectorEnvironment, demand_by_rank: np.ndarray, resource: int) -> np.ndarray:
         from_quota = super()._allocate(env, demand_by_rank, resource)
         left = env.state.capacity[:, :, resource] - env.constraints.groups.load(from_quota[..., None])[..., 0]
-        return from_quota + _serve_in_order(
-            self._pools, np.maximum(demand_by_rank - from_quota[..., None], 0.0), np.maximum(left, 0.0)
+        return from_quota + self._pools.served(
+            np.maximum(demand_by_rank - from_quota[..., None], 0.0), np.maximum(left, 0.0)
         )
-
-
-def _serve_in_order(pools: Pools, demand_by_rank: np.ndarray, units: np.ndarray) -> np.ndarray:
-    """Serve demand in priority order until the capacity runs out; return the amount (B, N) each agent gets.
-
-    ``demand_by_rank`` (B, N, L + 1) is cumulative: entry k is the agent's total demand at the k highest
-    priority levels. ``pools`` defines K groups of agents that share capacity, and ``units`` (B or 1, K) is
-    the capacity of each group.
-    """
-    num_envs, agents, ranks = demand_by_rank.shape
-
-    def demand_up_to(rank: np.ndarray) -> np.ndarray:
-        index = np.broadcast_to(rank, (num_envs, agents))[..., None]
-        return np.take_along_axis(demand_by_rank, index, axis=2)[..., 0]
-
-    return pools.served(demand_up_to, ranks - 1, np.broadcast_to(units, (num_envs, units.shape[1])))[0]
 
 
 # The queue disciplines. `apps.planning.rules` builds its sharing rules from this table, in this order.

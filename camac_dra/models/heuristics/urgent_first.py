@@ -62,22 +62,13 @@ class UrgentFirst:
         capacity = np.broadcast_to(capacity, (len(grants), *capacity.shape[1:]))
         for resource in np.flatnonzero((groups.load(grants) > capacity).any(axis=(0, 1))):
             capped = np.minimum(due[:, :, resource], grants[:, :, resource, None])
-            grants[:, :, resource] = self._serve_within_capacity(capped, capacity[:, :, resource])
+            work = np.concatenate([np.zeros_like(capped[..., :1]), capped], axis=2)  # (B, N, P + 1)
+            grants[:, :, resource] = self._pools.served(work, capacity[:, :, resource])
         if self._coupled:  # a bundle runs at the pace of its scarcest resource
             pending = due[..., -1]
             share = np.where(pending > 0.0, grants / np.maximum(pending, SMALLEST), 1.0)
             grants = share.min(axis=2, keepdims=True) * pending
         return proportional(grants, capacity, groups)
-
-    def _serve_within_capacity(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
-        """Allocate one resource to the most urgent work first, and return each agent's amount (B, N).
-
-        ``due[b, n, p]`` is the work of agent n that can wait at most p more steps. ``units`` (B, K) is each
-        group's capacity for the resource.
-        """
-        cumulative = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
-        envs, agents = np.ogrid[: due.shape[0], : due.shape[1]]
-        return self._pools.served(lambda index: cumulative[envs, agents, index], due.shape[2], units)[0]
 
 
 def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:
