@@ -37,21 +37,16 @@ class RequestReader:
         self._levels = np.linspace(0.0, self._largest, size)  # (action_size,)
         self._limit = constraints.agent_limit  # (N, R)
         self.space: spaces.Space[Any]
-        self._shape: tuple[int, ...]
         if config.action_type == "discrete":
             self.space = spaces.Discrete(size)
-            self._shape = self._cells[:2]
         elif config.action_type == "multi_discrete":
             self.space = spaces.MultiDiscrete([size] * resources)
-            self._shape = self._cells
         elif config.action_type == "bids":
-            bids = (len(PRICES), resources)
-            self.space = spaces.Box(0.0, 1.0, bids, np.float32)
-            self._shape = (*self._cells[:2], *bids)
+            self.space = spaces.Box(0.0, 1.0, (len(PRICES), resources), np.float32)
         else:
             numbers = resources if config.action_type == "continuous" else 1
             self.space = spaces.Box(0.0, 1.0, (numbers,), np.float32)
-            self._shape = (*self._cells[:2], numbers)
+        self._shape = (num_envs, config.num_agents, *(self.space.shape or ()))
 
     def from_actions(self, actions: np.ndarray, state: EnvironmentState) -> np.ndarray:
         """Convert ``actions`` to requests (B, N, R), using the demand and limits of the current ``state``.
@@ -145,8 +140,7 @@ class RequestReader:
             raise ActionError(f"discrete actions must have an integer dtype, got {levels.dtype}")
         if levels.shape != shape:
             raise ActionError(f"actions must have the shape {shape}, got {levels.shape}")
-        if present is not None:
-            levels = np.where(_broadcast_mask(present, levels), levels, 0)
+        levels = _zero_if_absent(levels, present)
         last = len(self._levels) - 1
         unsigned = levels.view(np.uint64) if levels.dtype == np.int64 else levels.astype(np.uint64)
         fits = unsigned <= last  # negative levels wrap around to very large values
@@ -162,18 +156,18 @@ class RequestReader:
         largest: float,
     ) -> np.ndarray:
         """Return ``values`` as an array, checked to be from 0 to ``largest``, with 0 for absent agents."""
-        numbers = check_array(name, values, ActionError, shape)
-        if present is not None:
-            numbers = np.where(_broadcast_mask(present, numbers), numbers, 0.0)
+        numbers = _zero_if_absent(check_array(name, values, ActionError, shape), present)
         fits = (numbers >= 0.0) & (numbers <= largest)  # NaN fails both
         rule = "non-negative numbers" if largest == np.inf else f"numbers from 0 to {largest:g}"
         check_each(name, numbers, fits, rule, ActionError)
         return numbers
 
 
-def _broadcast_mask(present: np.ndarray, values: np.ndarray) -> np.ndarray:
-    """Return ``present`` (B, N) in a shape that broadcasts against ``values`` (B, N) or (B, N, R)."""
-    return present.reshape(present.shape + (1,) * (values.ndim - 2))
+def _zero_if_absent(values: np.ndarray, present: np.ndarray | None) -> np.ndarray:
+    """Return ``values`` (B, N, ...) with 0 for the agents that are not ``present`` (B, N)."""
+    if present is None:
+        return values
+    return np.where(present.reshape(present.shape + (1,) * (values.ndim - 2)), values, 0)
 
 
 def look_up_menu(offer: Offer, levels: np.ndarray) -> np.ndarray:

@@ -31,20 +31,12 @@ def build_state(
     constraints = dynamics.constraints
     pending = offer.most if offer.pending is None else offer.pending
     if previous is None:
-        per_agent, per_group = (
-            np.zeros((len(weights), *array.shape)) for array in (constraints.fair_share, constraints.capacity)
-        )
-        last = (per_agent, per_agent, per_agent, per_group, per_group, ZERO_PRICE)
+        backlog = request = grant = np.zeros((len(weights), *constraints.fair_share.shape))
+        load = overload = np.zeros((len(weights), *constraints.capacity.shape))
     else:
         resolution = previous.resolution
-        last = (
-            previous.outcome.waiting,
-            previous.requests,
-            resolution.grants,
-            resolution.load,
-            resolution.overload,
-            previous.paid,
-        )
+        backlog, request = previous.outcome.waiting, previous.requests
+        grant, load, overload = resolution.grants, resolution.load, resolution.overload
     return EnvironmentState(
         time=time,
         weights=weights,
@@ -52,15 +44,15 @@ def build_state(
         draw=draw,
         offer=offer,
         pending=pending,
-        backlog=last[0],
+        backlog=backlog,
         capacity=constraints.capacity[None] if offer.capacity is None else offer.capacity,
         price=ZERO_PRICE if offer.price is None else offer.price,
         fair_share=_fair_share(offer, constraints),
-        last_request=last[1],
-        last_grant=last[2],
-        last_load=last[3],
-        last_overload=last[4],
-        last_paid=last[5],
+        last_request=request,
+        last_grant=grant,
+        last_load=load,
+        last_overload=overload,
+        last_paid=ZERO_PRICE if previous is None else previous.paid,
     )
 
 
@@ -103,17 +95,11 @@ class Step:
         ``in_place`` lets the scenario overwrite its state, so that the step cannot be simulated again.
         """
         state = self.state
-        world = state.world
-        draw = state.draw
-        capacity = state.offer.capacity
-        weights = state.weights
-        order = self.order
-        max_request = state.offer.most
+        offer = state.offer
+        inputs: list[Any] = [state.world, state.draw, offer.capacity, state.weights, self.order, offer.most]
         if repeats > 1:
-            inputs = (world, draw, capacity, weights, order, max_request)
-            world, draw, capacity, weights, order, max_request = (
-                repeated(tree, repeats, len(state.weights)) for tree in inputs
-            )
+            inputs = [repeated(tree, repeats, len(state.weights)) for tree in inputs]
+        world, draw, capacity, weights, order, max_request = inputs
         paid = ZERO_PRICE
         if requests.ndim == 4:
             available = self.dynamics.constraints.capacity[None] if capacity is None else capacity

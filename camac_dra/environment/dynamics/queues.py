@@ -153,19 +153,14 @@ class Queues(Dynamics):
         pending = world["waiting"] + draw.arrivals
         served = self._served(pending, grants, draw.service_yield)
         rest = pending - served  # (B, N, R)
-        if self._waiting_limit is None:
-            waiting = rest
-            lost = np.zeros_like(rest)
-        else:
-            waiting = np.minimum(rest, self._waiting_limit)
-            lost = rest - waiting
+        waiting = rest if self._waiting_limit is None else np.minimum(rest, self._waiting_limit)
         after = {}
         if self.patience is not None:
             recent = after["recent"] = add_arrivals(world["recent"], draw.arrivals)
             waiting = np.minimum(waiting, deferrable_backlog(recent, self.patience))
-            lost = rest - waiting
             if draw.leaving is not None:
                 recent[draw.leaving] = 0.0
+        lost = rest - waiting
         if draw.leaving is not None and draw.leaving.any():
             lost = np.where(draw.leaving[..., None], rest, lost)
             waiting = rest - lost
@@ -216,13 +211,13 @@ class Queues(Dynamics):
         self, pending: np.ndarray, grants: np.ndarray, service_yield: np.ndarray | None
     ) -> np.ndarray:
         """Return the demand served by the grants, at most ``pending``. All arrays are (B, N, R)."""
+        useful = grants if service_yield is None else grants * service_yield
         if self._leontief:
-            useful = grants if service_yield is None else grants * service_yield  # (B, N, R)
             share = np.divide(useful, pending, out=np.full_like(pending, np.inf), where=pending > 0.0)
             return np.minimum(share.min(axis=2, keepdims=True), 1.0) * pending
         if service_yield is None and not self.problem.whole_units:
             return grants  # requests are already capped at the pending demand
-        return np.minimum(grants if service_yield is None else grants * service_yield, pending)
+        return np.minimum(useful, pending)
 
 
 def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:

@@ -107,35 +107,24 @@ class OwnRow:
     """
 
     def __init__(
-        self,
-        constraints: Constraints,
-        dynamics: Dynamics,
-        episode_length: int,
-        mean_weight: float,
-        num_preferences: int = 0,
-        bids: bool = False,
-        horizon: int | None = None,
+        self, config: EnvironmentConfig, constraints: Constraints, dynamics: Dynamics, num_preferences: int
     ) -> None:
         """Precompute the factors that scale the features.
 
         Args:
+            config: the problem. The module's docstring says how its settings change the row.
             constraints: the capacity groups and the agents' fair shares.
             dynamics: the scenario, which supplies the time of day, the deadlines and any extra features.
-            episode_length: the number of steps in an episode.
-            mean_weight: each agent's weight is divided by this value.
             num_preferences: the number of objective weights to include in the row. They are not scaled.
-            bids: whether the agents bid. If so, the row shows the last premium (market price minus base
-                price) instead of the last request.
-            horizon: if given, the elapsed-time feature stays 0 until the last ``horizon`` steps.
         """
-        self._horizon = horizon
-        self._bids = bids
+        self._horizon = config.horizon
+        self._bids = config.action_type == "bids"
         self._constraints = constraints
         self._dynamics = dynamics
-        self._episode_length = episode_length
+        self._episode_length = config.max_episode_length
         self._inverse_share = 1.0 / constraints.fair_share  # (N, R)
         self._nominal_part = constraints.fair_share / constraints.unit  # (N, R)
-        self._inverse_weight = 1.0 / mean_weight
+        self._inverse_weight = 1.0 / config.mean_weight
         self._resources = constraints.fair_share.shape[1]
         self._num_features = dynamics.num_features
         self._patience = getattr(dynamics, "patience", None)  # (N,)
@@ -430,15 +419,7 @@ def make_observer(
             f"got {config.observation_type!r}. This scenario describes each action with a row of features, "
             "and only 'field' observations include these rows"
         )
-    own = OwnRow(
-        constraints,
-        dynamics,
-        config.max_episode_length,
-        config.mean_weight,
-        num_preferences,
-        config.action_type == "bids",
-        config.horizon,
-    )
+    own = OwnRow(config, constraints, dynamics, num_preferences)
     if config.observation_type == "full":
         return FullObserver(own, config.num_agents, config.observation_size)
     delay = config.message_delay

@@ -60,12 +60,8 @@ def others_gain(
         stacked = repeated(objective, len(without), len(requests))
         price = repeated(state.price, len(without), len(requests))
         evaluate = stacked.by_resource if by_resource else stacked.values
-        change = (
-            evaluate(price, counterfactual.resolution.grants, counterfactual.outcome).reshape(
-                -1, *values.shape
-            )
-            - values
-        )
+        trial_values = evaluate(price, counterfactual.resolution.grants, counterfactual.outcome)
+        change = trial_values.reshape(-1, *values.shape) - values
         change[np.arange(len(without)), :, without] = 0.0
         out[:, without] = change.sum(axis=2).swapaxes(0, 1)
     return out

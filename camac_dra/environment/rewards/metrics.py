@@ -120,9 +120,7 @@ class Totals:
 
         To make the resources comparable, each is divided by its entry in ``unit`` (R,) before summing.
         """
-        requested = (self.requested / unit).sum(axis=2)  # (B, N)
-        granted = (self.granted / unit).sum(axis=2)  # (B, N)
-        return 1.0 - np.divide(granted, requested, out=np.ones_like(requested), where=requested > 0.0)
+        return 1.0 - service_ratios(self.granted, self.requested, unit)[0]
 
 
 def compute_episode_metrics(totals: Totals, constraints: Constraints, steps: int) -> list[dict[str, float]]:

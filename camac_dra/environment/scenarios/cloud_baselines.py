@@ -94,14 +94,9 @@ class DotProduct(_ScoringScheduler):
         assert offer.capacity is not None
         cores = offer.capacity[..., 0] / CORES  # (B, 1) the pod's demand
         gpus = offer.capacity[..., 2] / CARDS  # (B, 1)
-        return (
-            1.0
-            - (
-                (host_features[..., CORES_LEFT] + cores) * cores
-                + (host_features[..., GPUS_LEFT] + gpus) * gpus
-            )
-            / 2.0
-        )
+        free_cores = host_features[..., CORES_LEFT] + cores
+        free_gpus = host_features[..., GPUS_LEFT] + gpus
+        return 1.0 - (free_cores * cores + free_gpus * gpus) / 2.0
 
 
 class FragmentationGradient(_ScoringScheduler):

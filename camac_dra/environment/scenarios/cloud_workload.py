@@ -275,9 +275,7 @@ class TypicalPods:
         """
         num_envs = len(weights)
         kinds = len(self._num_cards)
-        frequency = np.zeros((num_envs, kinds))
-        for env_index in range(num_envs):
-            frequency[env_index] = np.bincount(self._kind, weights[env_index], kinds)
+        frequency = np.stack([np.bincount(self._kind, env_weights, kinds) for env_weights in weights])
         order = np.argsort(-frequency, axis=1, kind="stable")
         ranked = np.take_along_axis(frequency, order, axis=1)
         before = np.cumsum(ranked, axis=1) - ranked
