@@ -193,13 +193,8 @@ class SequentialEnvironment:
         terminated = np.zeros(len(self.agent_ids), bool)
         for index, agent in enumerate(self.agent_ids):
             if over or dones.get(agent, False):
-                agent_info = info.get(agent)
-                truncated = (
-                    agent_info.get("truncated", out_of_time)
-                    if isinstance(agent_info, Mapping)
-                    else out_of_time
-                )
-                terminated[index] = not truncated
+                agent_info = info[agent] if isinstance(info.get(agent), Mapping) else {}
+                terminated[index] = not agent_info.get("truncated", out_of_time)
         return terminated, over or out_of_time
 
     def _episode_metrics(self) -> dict[str, float]:

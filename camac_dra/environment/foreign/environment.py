@@ -89,9 +89,8 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
                 "isolated: needs autoreset=False, since all instances are replaced at once"
             )
         self._autoreset = autoreset
-        self._action_history: list[list[np.ndarray]] = [
-            [] for _ in range(num_envs)
-        ]  # actions (N, ...) per step
+        # Each environment's actions (N, ...) per step.
+        self._action_history: list[list[np.ndarray]] = [[] for _ in range(num_envs)]
         self._rng = np.random.default_rng(seed)
         self._episodes = 0  # that have begun in isolation
         self.copies: list[AnyInstance] = []
@@ -121,16 +120,12 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
     @property
     def observations(self) -> np.ndarray:
         """The current observations (B, N, *observation_shape): uint8 for pictures, and otherwise float32."""
-        return np.array([checked_env.rows for checked_env in self.copies])
+        return np.array([copy.rows for copy in self.copies])
 
     @property
     def action_masks(self) -> np.ndarray | None:
         """Masks (B, N, O) of the valid actions in the next step; None for continuous actions."""
-        return (
-            None
-            if self.spaces.masks is None
-            else np.array([checked_env.masks for checked_env in self.copies])
-        )
+        return None if self.spaces.masks is None else np.array([copy.masks for copy in self.copies])
 
     @property
     def masked_agents(self) -> frozenset[str]:
@@ -241,9 +236,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         """
         self._check_running()
         pairs = zip(self.copies, actions, strict=True)
-        return self._advance(
-            [self._fit_actions(env_actions, checked_env.present) for checked_env, env_actions in pairs]
-        )
+        return self._advance([self._fit_actions(env_actions, copy.present) for copy, env_actions in pairs])
 
     def _advance(self, actions: Sequence[dict[Hashable, Any]]) -> StepResult:
         """Step each environment whose episode is not over, and combine the results.
@@ -322,9 +315,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         shape = (0, len(self._names), *(self.single_action_space.shape or ()))
         return {
             "rng": json.dumps(self._rng.bit_generator.state),
-            "seeds": [
-                NO_SEED if checked_env.seed is None else checked_env.seed for checked_env in self.copies
-            ],
+            "seeds": [NO_SEED if copy.seed is None else copy.seed for copy in self.copies],
             "played": [
                 np.stack(history) if history else np.zeros(shape, self.single_action_space.dtype)
                 for history in self._action_history
@@ -348,10 +339,7 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
         self._begin_episodes([int(seed) for seed in state["seeds"]])
         for env_index in range(self.num_envs):
             self._replay(env_index, np.asarray(state["played"][env_index]))
-        same_length = all(
-            len(replayed) == len(saved)
-            for replayed, saved in zip(self._action_history, state["played"], strict=True)
-        )
+        same_length = list(map(len, self._action_history)) == list(map(len, state["played"]))
         if not same_length or not np.array_equal(self.observations, state["observations"]):
             raise EpisodesLostError(EPISODES_LOST)
 
@@ -462,14 +450,14 @@ class ForeignVectorEnvironment(ThirdPartyEnvironment):
 
     def _episode_metrics(self, env_index: int) -> dict[str, float]:
         """Return the metrics of the episode that has just ended in an environment."""
-        reward = self.copies[env_index].reward
+        copy = self.copies[env_index]
         return {
-            "reward": reward,
-            "return_per_agent": reward / len(self.copies[env_index].participants),
-            "steps": float(self.copies[env_index].steps),
-            "cut_off": float(self.copies[env_index].is_cut_off),
+            "reward": copy.reward,
+            "return_per_agent": copy.reward / len(copy.participants),
+            "steps": float(copy.steps),
+            "cut_off": float(copy.is_cut_off),
             **self.info_metrics.finish(env_index),
-            **({} if self.claims is None else self.copies[env_index].call("conflict_metrics")),
+            **({} if self.claims is None else copy.call("conflict_metrics")),
         }
 
     def _fit_actions(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:

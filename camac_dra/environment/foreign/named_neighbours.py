@@ -65,16 +65,13 @@ class NeighbourReader:
             return self._call(self._source.function, agent, is_required)
         info = infos.get(agent)
         listed = info.get(KEY) if isinstance(info, Mapping) else None
-        by_agent = listed if self._has_one_info else infos.get(KEY)
-        if (
-            self._has_one_info
-            and length_hint(by_agent) == self._shape[0]
-            and not isinstance(by_agent, Mapping)
-        ):
-            by_agent = dict(enumerate(by_agent))  # type: ignore[arg-type]
-        if self._has_one_info or listed is None:
-            entries = by_agent if isinstance(by_agent, Mapping) else {}
-            listed = entries.get(agent, entries.get(self._index[agent]) if self._has_one_info else None)
+        if self._has_one_info:
+            if length_hint(listed) == self._shape[0] and not isinstance(listed, Mapping):
+                listed = dict(enumerate(listed))  # type: ignore[arg-type]
+            entries = listed if isinstance(listed, Mapping) else {}
+            listed = entries.get(agent, entries.get(self._index[agent]))
+        elif listed is None and isinstance(by_agent := infos.get(KEY), Mapping):
+            listed = by_agent.get(agent)
         if listed is None and is_required:
             where = f"infos[{agent!r}][{KEY!r}]"
             where = f"info[{KEY!r}][{self._index[agent]}]" if self._has_one_info else where

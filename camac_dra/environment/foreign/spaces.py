@@ -217,7 +217,7 @@ class CommonSpaces:
 
     # Actions
 
-    def _set_actions(self, names: Sequence[Hashable], agent_spaces: list[Space]) -> None:
+    def _set_actions(self, names: Sequence[Hashable], agent_spaces: list[Any]) -> None:
         for name, space in zip(names, agent_spaces, strict=True):
             _check_action_space(name, space)
         self.composite = not is_plain(agent_spaces)
@@ -225,8 +225,12 @@ class CommonSpaces:
             self.action = flat_space(agent_spaces)
         elif isinstance(agent_spaces[0], spaces.Discrete):
             self.action = spaces.Discrete(max(choices(space)[0] for space in agent_spaces))
+        elif (shared := common_box(agent_spaces)) is not None:
+            self.action = shared
         else:
-            self._set_continuous(agent_spaces)
+            longest = max(space.low.size for space in agent_spaces)
+            self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
+            self._unit_scale = True
 
     def _mask_padding(self) -> None:
         """Allow each agent only its own choices, and a single one in a component that it lacks."""
@@ -234,14 +238,6 @@ class CommonSpaces:
             self._max_choices = max(common)
             padded = [own + [1] * (len(common) - len(own)) for own in map(choices, self.own_actions)]
             self.masks = (np.arange(self._max_choices) < np.array(padded)[..., None]).reshape(len(padded), -1)
-
-    def _set_continuous(self, agent_spaces: list[Any]) -> None:
-        if (shared := common_box(agent_spaces)) is not None:
-            self.action = shared
-            return
-        longest = max(space.low.size for space in agent_spaces)
-        self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
-        self._unit_scale = True
 
 
 def is_plain(agent_spaces: Sequence[Any]) -> bool:
