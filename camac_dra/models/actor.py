@@ -97,10 +97,8 @@ class Actor(nn.Module):
 
     def inference_weights(self) -> dict[str, torch.Tensor]:
         """Return CPU copies of the weights needed for inference, keyed by name."""
-        return {
-            name: value.detach().to("cpu", copy=True)
-            for name, value in self._select_inference_weights(self.state_dict())
-        }
+        weights = self._select_inference_weights(self.state_dict())
+        return {name: value.detach().to("cpu", copy=True) for name, value in weights.items()}
 
     def load_inference_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
         """Load the weights needed for inference from a policy's state dict.
@@ -109,13 +107,13 @@ class Actor(nn.Module):
             CheckpointError: the weights do not match the network.
         """
         try:
-            missing, _ = self.load_state_dict(dict(self._select_inference_weights(weights)), strict=False)
+            missing, _ = self.load_state_dict(self._select_inference_weights(weights), strict=False)
         except RuntimeError as error:
             raise CheckpointError(
                 f"weights do not fit the network: {str(error).splitlines()[-1].strip()}"
             ) from None
-        if missing_names := [name for name, _ in self._select_inference_weights(dict.fromkeys(missing))]:
+        if missing_names := [name for name in missing if name.startswith(self.INFERENCE_PREFIXES)]:
             raise CheckpointError(f"weights do not fit the network: {missing_names[0]} is missing")
 
-    def _select_inference_weights(self, weights: Mapping[str, Any]) -> list[tuple[str, Any]]:
-        return [(name, value) for name, value in weights.items() if name.startswith(self.INFERENCE_PREFIXES)]
+    def _select_inference_weights(self, weights: Mapping[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in weights.items() if name.startswith(self.INFERENCE_PREFIXES)}

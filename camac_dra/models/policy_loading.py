@@ -43,7 +43,7 @@ from camac_dra.utils.config.code_settings import (
     with_loaded_code_trusted,
 )
 from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import import_callable, is_within, with_placeholders
+from camac_dra.utils.config.config_loader import import_callable, is_within, raw_value, with_placeholders
 from camac_dra.utils.config.validation import plain, plain_settings
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
@@ -277,18 +277,14 @@ class RecordedPolicy(JointPolicy):
         first = 0  # index of the batch's first episode
         for steps, agent_ids in zip(self._batches, self._agent_ids, strict=True):
             present, observations, actions = (np.stack(part, axis=1) for part in zip(*steps, strict=True))
+            action_dtype = np.int32 if np.issubdtype(actions.dtype, np.integer) else np.float32
             for index, agent in enumerate(name.replace("/", "%2F") for name in agent_ids):
                 # Each part is (B, T, N, ...).
                 was_present = present[:, :, index]
-                states = (
-                    observations[:, :, index].reshape(*was_present.shape, -1)[was_present].astype(np.float32)
-                )
-                agent_actions = actions[:, :, index][was_present]
-                agent_actions = agent_actions.astype(
-                    np.int32 if np.issubdtype(agent_actions.dtype, np.integer) else np.float32
-                )
+                states = observations[:, :, index].reshape(*was_present.shape, -1)[was_present]
+                agent_actions = actions[:, :, index][was_present].astype(action_dtype)
                 episodes = (first + np.nonzero(was_present)[0]).astype(np.int32)
-                arrays.setdefault(f"/trajectories/{agent}", []).append(states)
+                arrays.setdefault(f"/trajectories/{agent}", []).append(states.astype(np.float32))
                 arrays.setdefault(f"/actions/{agent}", []).append(agent_actions)
                 for part, column in self._split_components(agent_actions).items():
                     arrays.setdefault(f"/action_parts/{part}/{agent}", []).append(column)
@@ -363,11 +359,5 @@ def changed_overrides(text: str, name: str, overrides: Mapping[str, Any]) -> dic
     """Return the overrides that differ from the checkpoint's configuration."""
     settings = parse_saved_settings(text, name)
     return {
-        path: value for path, value in overrides.items() if plain(_value_at(settings, path)) != plain(value)
+        path: value for path, value in overrides.items() if plain(raw_value(settings, path)) != plain(value)
     }
-
-
-def _value_at(data: Any, path: str) -> Any:
-    for name in path.split("."):
-        data = data.get(name) if isinstance(data, dict) else None
-    return data

@@ -150,16 +150,8 @@ class ExperienceBuffer:
         """
         batch = self.draw(batch_size)
         done = (batch.discounts == 0.0).tolist()
-        return list(
-            zip(
-                batch.states,
-                batch.actions.tolist(),
-                batch.rewards.tolist(),
-                batch.next_states,
-                done,
-                strict=True,
-            )
-        )
+        actions, rewards = batch.actions.tolist(), batch.rewards.tolist()
+        return list(zip(batch.states, actions, rewards, batch.next_states, done, strict=True))
 
     def draw(self, batch_size: int) -> Transitions:
         """Return ``batch_size`` transitions, drawn with replacement, as arrays.

@@ -201,10 +201,7 @@ def commit_of(file: Path) -> str | None:
 
 def processor_name() -> str:
     """Return the processor's model name, which may be empty."""
-    try:
-        lines = Path("/proc/cpuinfo").read_text(encoding="utf-8").splitlines()
-    except OSError:
-        lines = []
+    lines = _read_text(Path("/proc/cpuinfo")).splitlines()
     models = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
     return models[0] if models else platform.processor()
 

@@ -194,17 +194,14 @@ def _reason(error: BaseException) -> str:
 
 def _metadata(team: PolicyMapping, agents: list[int], graph: onnx.GraphProto) -> dict[str, Any]:
     ids = team.agent_ids
-    metadata = {
+    metadata: dict[str, Any] = {
         "agents": [ids[a] for a in agents],
         "inputs": _types(graph.input),
         "outputs": _types(graph.output),
     }
-    if team.neighbours is None or team.channel.moving:
-        return metadata
-    return {
-        **metadata,
-        "neighbours": {ids[a]: [ids[b] for b in team.neighbours[a] if b >= 0] for a in agents},
-    }
+    if team.neighbours is not None and not team.channel.moving:
+        metadata["neighbours"] = {ids[a]: [ids[b] for b in team.neighbours[a] if b >= 0] for a in agents}
+    return metadata
 
 
 def _types(values: Any) -> dict[str, str]:

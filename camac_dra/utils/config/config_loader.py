@@ -243,15 +243,15 @@ def _apply_rllib_section(
         return data, origin
     if not isinstance(section, Mapping):
         raise invalid({"rllib": f"must be a mapping of sections, got {shown(section)}"}, origin)
-    if _raw_value(apply_overrides(data, overrides), "training.trainer") != "rllib":
+    if raw_value(apply_overrides(data, overrides), "training.trainer") != "rllib":
         return data, origin
-    if _raw_value(section, "model.type") and overrides.keys() & {"model", "model.type"}:
+    if raw_value(section, "model.type") and overrides.keys() & {"model", "model.type"}:
         warn_once(
             f"rllib: this section of {origin.name or 'the configuration'} has no effect, because you chose "
             "model.type yourself. Omit model.type to train with the section's settings"
         )
         return data, origin
-    tuned_for = _raw_value(section, "training.algorithm")
+    tuned_for = raw_value(section, "training.algorithm")
     if tuned_for and overrides.get("training.algorithm", tuned_for) != tuned_for:
         warn_once(
             f"rllib: this section of {origin.name or 'the configuration'} is tuned for {tuned_for}. With "
@@ -260,7 +260,7 @@ def _apply_rllib_section(
     return _overlaid(data, origin, "rllib", section)
 
 
-def _raw_value(data: Any, path: str) -> Any:
+def raw_value(data: Any, path: str) -> Any:
     """Return the value at a dotted path in unvalidated ``data``, or None."""
     for name in path.split("."):
         data = data.get(name) if isinstance(data, Mapping) else None
@@ -299,16 +299,16 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
         ConfigurationError: an intermediate part of a path is not a section or mapping.
     """
     result: dict[str, Any] = plain_settings(data)
-    has_claims = overrides.get(_CLAIMS) or _raw_value(result, _CLAIMS)
+    has_claims = overrides.get(_CLAIMS) or raw_value(result, _CLAIMS)
     if (
         has_claims
-        and not _raw_value(result, _LIMITS)
+        and not raw_value(result, _LIMITS)
         and any(path.startswith(f"{_LIMITS}.") for path in overrides)
     ):
         _set_path(result, _LIMITS, {})  # the default mapping is the built-in problem's
     for path, value in overrides.items():
-        code, old = _OPTIONS.get(path), _raw_value(result, path)
-        has_same_code = code and overrides.get(code) in (None, _raw_value(data, code))
+        code, old = _OPTIONS.get(path), raw_value(result, path)
+        has_same_code = code and overrides.get(code) in (None, raw_value(data, code))
         if has_same_code and isinstance(old, Mapping) and isinstance(value, Mapping) and value:
             _set_path(result, path, {**old, **value})
         else:

@@ -202,12 +202,11 @@ def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
         for path, message in _translate(detail, kind):
             problems_by_path.setdefault(path, message)
     # If a union includes a section, the errors inside that section make the outer error redundant.
-    has_nested = {
-        path: any(other.startswith(f"{path}.") for other in problems_by_path)
-        for path in problems_by_path
-        if path
+    return {
+        path: message
+        for path, message in problems_by_path.items()
+        if not path or not any(other.startswith(f"{path}.") for other in problems_by_path)
     }
-    return {path: message for path, message in problems_by_path.items() if not has_nested.get(path)}
 
 
 def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
