@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from camac_dra.tables.demand import Demand
-from camac_dra.tables.options import Columns
 from camac_dra.tables.prices.alignment import Prices
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
@@ -43,12 +42,6 @@ _COSTS = """\
   # Together, that is at least twice the highest price in the training period.
   loss_cost: {loss_cost}
 """
-
-
-def as_options(columns: Columns) -> list[str]:
-    """Return the command-line arguments that correspond to ``columns``."""
-    options = {f"--{role}": str(value) for role, value in vars(columns).items() if value is not None}
-    return [word for pair in options.items() for word in pair]
 
 
 @dataclass(frozen=True)

@@ -41,11 +41,6 @@ class Source:
     patience: str | None = None  # such as 4h, or large=12h,small=1h
     worth: str | None = None  # such as research=1,web=4
 
-    def to_arguments(self) -> list[str]:
-        """Return the ``--quotas``, ``--patience`` and ``--worth`` options as command-line arguments."""
-        options = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
-        return [word for option, text in options.items() if text is not None for word in (option, text)]
-
 
 EXAMPLES = {
     "gpu_teams": Source(

@@ -1,4 +1,4 @@
-"""Human-readable formatting of numbers, amounts, waiting times and tables."""
+"""Human-readable formatting of numbers, amounts, waiting times, tables and command-line options."""
 
 import math
 from collections.abc import Iterator, Sequence
@@ -85,3 +85,9 @@ def align_columns(table: Sequence[Sequence[str]]) -> Iterator[str]:
     for first, *others in table:
         cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
         yield "   ".join([f"  {first.ljust(widths[0])}", *cells]).rstrip()
+
+
+def as_arguments(**options: object) -> list[str]:
+    """Return the command-line arguments for those ``options`` that are not None."""
+    pairs = ((f"--{name}", str(value)) for name, value in options.items() if value is not None)
+    return [word for pair in pairs for word in pair]

@@ -11,10 +11,10 @@ from typing import Any
 from camac_dra.apps.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.apps.planning.assumptions import assumptions
 from camac_dra.apps.planning.budget import is_money
-from camac_dra.apps.planning.configuration import CORRECTIONS, as_options
+from camac_dra.apps.planning.configuration import CORRECTIONS
 from camac_dra.apps.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, resolve_example
 from camac_dra.apps.planning.page import build_finding
-from camac_dra.apps.planning.phrases import align_columns, unit_name
+from camac_dra.apps.planning.phrases import align_columns, as_arguments, unit_name
 from camac_dra.apps.planning.progress import Screen
 from camac_dra.apps.planning.rules import POOL, SHARING_RULES
 from camac_dra.apps.planning.simulators import WholeJobs
@@ -138,7 +138,6 @@ class CapacityPlan:
         source = self.source
         names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
-        workload_options = replace(source, patience=source.patience or "1").to_arguments()
         per_step = {
             result.resource: float(f"{result.enough / self.case.scale[result.resource]:.12g}")
             for result in self.answers
@@ -147,13 +146,11 @@ class CapacityPlan:
         pool = ["--policy", POOL, "--shadow", "--environment.resource_limits", inline_yaml(units)]
         if source.quotas is not None:  # a single pool has no team quotas
             pool += ["--environment.constraints.groups", "[]"]
-        columns = as_options(
-            replace(source.columns, step=source.columns.step or (AUTO if self.case.stepped else None))
-        )
+        columns = replace(source.columns, step=source.columns.step or (AUTO if self.case.stepped else None))
+        workload = {"quotas": source.quotas, "patience": source.patience or "1", "worth": source.worth}
+        options = as_arguments(**vars(columns), **workload, output=path)
         return [
-            module_command(
-                "camac_dra.run", "init", source.file, *columns, *workload_options, "--output", path
-            ),
+            module_command("camac_dra.run", "init", source.file, *options),
             module_command("camac_dra.run", "deploy", "--config", path, *pool),
         ]
 

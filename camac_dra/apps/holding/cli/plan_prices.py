@@ -16,11 +16,12 @@ from camac_dra.apps.holding.policy import WAIT_COST, check_wait_cost
 from camac_dra.apps.holding.prices import HISTORY, HourlyPrices
 from camac_dra.apps.planning.cli.prices import (
     check_price_options,
-    price_arguments,
     publication_schedule,
     read_price_table,
+    reading_options,
 )
 from camac_dra.apps.planning.inputs import resolve_example
+from camac_dra.apps.planning.phrases import as_arguments
 from camac_dra.apps.planning.price_summary import describe_prices
 from camac_dra.apps.planning.progress import Screen
 from camac_dra.apps.planning.report import CapacityPlan, parse_options, read_table
@@ -152,11 +153,8 @@ def _deploy_unit(resources: Collection[str], notes: list[str]) -> str | None:
 
 def _deploy_command(options: Mapping[str, Any], assumed_zone: str | None, unit: str | None) -> str:
     """Return the command that holds jobs, and reads the last price file as this plan did."""
-    arguments = price_arguments({**options, "price": options["price"][-1:], "price_published": None})
-    if assumed_zone is not None:
-        arguments += ["--price_timezone", assumed_zone]
-    if options["wait_cost"] is not None:
-        arguments += ["--wait_cost", f"{options['wait_cost']:g}"]
-    if unit is not None:
-        arguments += ["--unit", unit]
-    return format_command("deploy", "--plant", "slurm:", *arguments)
+    reading = {f"price_{name}": value for name, value in reading_options(options).items()}
+    wait_cost = None if options["wait_cost"] is None else f"{options['wait_cost']:g}"
+    arguments = as_arguments(plant="slurm:", price=options["price"][-1], **reading)
+    arguments += as_arguments(price_timezone=assumed_zone, wait_cost=wait_cost, unit=unit)
+    return format_command("deploy", *arguments)

@@ -49,13 +49,6 @@ def check_price_options(options: Mapping[str, Any], source: Source) -> None:
             ) from None
 
 
-def price_arguments(options: Mapping[str, Any]) -> list[str]:
-    """Return the command-line arguments that repeat the price options."""
-    pairs = [("--price", file) for file in options["price"] or ()]
-    pairs += [(f"--{name}", options[name]) for name in _OPTIONS if options[name] is not None]
-    return [word for pair in pairs for word in pair]
-
-
 def reading_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the given options on how to read the price table, by their names in `PriceOptions`."""
     return {name: value for name in _READING if (value := options[f"price_{name}"]) is not None}
