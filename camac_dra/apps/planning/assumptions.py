@@ -3,14 +3,13 @@
 from collections.abc import Iterator
 
 from camac_dra.apps.planning.answer import Question
-from camac_dra.apps.planning.budget import is_money
 from camac_dra.apps.planning.inputs import Case, Source
 from camac_dra.tables.inference.units import Measure
 
 
 def assumptions(case: Case, source: Source, question: Question) -> list[str]:
     """Return the assumptions behind the plan, as sentences."""
-    if all(is_money(case, resource) for resource in case.work):
+    if all(case.is_money(resource) for resource in case.work):
         return list(_budget_assumptions(case, source))
     sentences = [_deadline_assumption(case, source)]
     if case.quotas_guessed:

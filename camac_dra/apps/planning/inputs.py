@@ -78,6 +78,10 @@ class Case:
             return 12.0 if self.monthly else None
         return YEAR / self.step_seconds
 
+    def is_money(self, resource: str) -> bool:
+        """Whether a resource is money, for which a plan recommends a budget instead of a capacity."""
+        return self.units[resource].measure is Measure.MONEY
+
 
 def resolve_example(source: Source) -> Source:
     """Expand a built-in example's name into its files and options. The user's own options take precedence."""

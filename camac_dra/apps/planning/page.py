@@ -5,7 +5,6 @@ from collections.abc import Iterator
 import numpy as np
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan
-from camac_dra.apps.planning.budget import is_money
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import format_money, format_number, format_wait, unit_name
 from camac_dra.apps.planning.words import TITLES, cautions, headline, table_headings, table_rows
@@ -37,7 +36,7 @@ def build_finding(case: Case, result: ResourcePlan, question: Question, resource
         cautions(case, result, question),
         list(_key_figures(case, result, question)),
         []
-        if is_money(case, result.resource)
+        if case.is_money(result.resource)
         else list(_sections(case, result, question, f"units_{resource_index}")),
     )
 
@@ -46,7 +45,7 @@ def _key_figures(case: Case, result: ResourcePlan, question: Question) -> Iterat
     name = unit_name(case, result.resource)
     saved = result.today - result.enough
     growth = result.growth_percent
-    if is_money(case, result.resource):
+    if case.is_money(result.resource):
         yield format_number(result.enough), f"{name} is enough"
         yield format_number(result.enough_after_growth), f"is enough with {growth:g} % more spending"
         return

@@ -10,7 +10,6 @@ from typing import Any
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan, count_stages, plan_resource
 from camac_dra.apps.planning.assumptions import assumptions
-from camac_dra.apps.planning.budget import is_money
 from camac_dra.apps.planning.configuration import CORRECTIONS
 from camac_dra.apps.planning.inputs import EXAMPLES, Case, Source, build_case, load_demand, resolve_example
 from camac_dra.apps.planning.page import build_finding
@@ -90,7 +89,7 @@ class CapacityPlan:
         for result in self.answers:
             sentences = [self._headline(result), *cautions(self.case, result, self.question)]
             lines += [*(fill(sentence, WIDTH) for sentence in sentences), ""]
-            if not is_money(self.case, result.resource):
+            if not self.case.is_money(result.resource):
                 lines += [*self._table(result), ""]
         if reading:
             lines += [*self.case.notes, *_override_hint(self.source), ""]
@@ -130,7 +129,7 @@ class CapacityPlan:
 
     def _next_steps(self) -> dict[str, list[str]]:
         """Return the commands to suggest, by purpose. A budget has none, since it has no pool to simulate."""
-        budget = all(is_money(self.case, resource) for resource in self.case.work)
+        budget = all(self.case.is_money(resource) for resource in self.case.work)
         return {} if budget else {_NEXT_STEP: self.next_commands()}
 
     def next_commands(self) -> list[str]:

@@ -5,7 +5,6 @@ import math
 import numpy as np
 
 from camac_dra.apps.planning.answer import Question, ResourcePlan
-from camac_dra.apps.planning.budget import budget_cautions, budget_headline, is_money
 from camac_dra.apps.planning.inputs import Case
 from camac_dra.apps.planning.phrases import (
     format_amount,
@@ -40,12 +39,25 @@ TITLES = {
 
 def headline(case: Case, result: ResourcePlan, question: Question) -> tuple[list[str], str]:
     """Return the one or two lines of the report's headline, and the text that continues the last."""
-    spending = is_money(case, result.resource)
-    lines, clause = budget_headline(case, result) if spending else _capacity_headline(case, result)
+    spending = case.is_money(result.resource)
+    lines, clause = _budget_headline(case, result) if spending else _capacity_headline(case, result)
     when = "With" if question.growth is None else "In a year, with"
     direction = "less" if result.growth_percent < 0.0 else "more"
     change = f"{abs(result.growth_percent):g} % {direction} {'spending' if spending else 'work'}"
     return lines, f"{clause}. {when} {change}, you need {format_number(result.enough_after_growth)}."
+
+
+def _budget_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
+    """Return the one or two lines of a budget plan's headline, and a clause that continues the last."""
+    single_team = len(case.teams) == 1
+    clause = "to cover this spending" if single_team else "if all teams share it"
+    if not case.quotas_guessed:
+        have = f"Your budgets add up to {format_amount(case, result.resource, result.today)}."
+        need = "You need {}" if result.enough > result.today else "{} is enough"
+        return [have, need.format(format_number(result.enough))], clause
+    if not single_team:
+        clause += f". Separate budgets that cover each team's peak would total {format_number(result.today)}"
+    return [f"A budget of {format_amount(case, result.resource, result.enough)} is enough"], clause
 
 
 def _capacity_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str]:
@@ -97,7 +109,7 @@ def caveats(case: Case, result: ResourcePlan) -> list[str]:
             "Peak power can be higher than this per-step average. To find the peak, use more frequent "
             "readings, or sessions with start and end times."
         ]
-    if is_money(case, result.resource) or POWER in (unit.level, unit.name):
+    if case.is_money(result.resource) or POWER in (unit.level, unit.name):
         return []
     return [_PAUSABLE_CAVEAT, *_unknown_unit_warning(case, result)]
 
@@ -135,8 +147,8 @@ def _oversized_job_notes(simulator: WholeJobs, enough: float) -> list[str]:
 
 def cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
     """Return the explanations and warnings that follow the headline."""
-    if is_money(case, result.resource):
-        return [*budget_cautions(case, result, question), *_trend_warning(case, result, "Spending")]
+    if case.is_money(result.resource):
+        return [*_budget_cautions(case, result, question), *_trend_warning(case, result, "Spending")]
     sentences = [
         *caveats(case, result),
         _define_enough(case, result, question),
@@ -164,6 +176,16 @@ def cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
     if len(case.teams) == 1:
         sentences.append("There is only one team, so sharing does not apply.")
     return sentences
+
+
+def _budget_cautions(case: Case, result: ResourcePlan, question: Question) -> list[str]:
+    """Return the report's caveats on the budget, which say how much of the spending it must cover."""
+    spending = "each week's spending" if case.step_seconds else "the spending"
+    mean = format_number(result.work.mean_demand)
+    return [
+        f"A budget is enough if it covers at least {question.in_time:g} % of {spending}. Unspent money does "
+        f"not carry over. Spending averages {mean} and peaks at {format_number(result.peak)}."
+    ]
 
 
 def _trend_warning(case: Case, result: ResourcePlan, subject: str) -> list[str]:
@@ -277,14 +299,10 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
     left_out = () if _values_differ(result) else _POOLED_RULES[1:]
     needs = [(name, need) for name, need in result.needs.items() if name not in left_out]
     needs.sort(key=lambda need: (need[0] in SHARING_RULES, -(need[1].needed or np.inf)))
-    if not isinstance(result.simulator, WholeJobs):
-        return [
-            [TITLES[name], format_capacity(need.needed), format_capacity(need.enough)] for name, need in needs
-        ]
-    # Omit the second column for pausable work: it uses a different standard and is not comparable.
+    # Beside whole jobs, pausable work has no second column: its standard differs, so it is not comparable.
     return [
         [f"if pausable: {TITLES[name]}", format_capacity(need.needed), ""]
-        if name in SHARING_RULES
+        if name in SHARING_RULES and isinstance(result.simulator, WholeJobs)
         else [TITLES[name], format_capacity(need.needed), format_capacity(need.enough)]
         for name, need in needs
     ]
