@@ -4,12 +4,13 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.training.evaluation.allocation.savings import OPTIMUM, Saving, Savings
 from camac_dra.training.evaluation.allocation.savings_text import cost_change, percent
 from camac_dra.training.evaluation.episodes import evaluate_held_out
+from camac_dra.utils.reporting.page import PageSection
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.traces import DAY_AHEAD
 
 
-def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) -> Saving:
-    """Evaluate ``policy`` on the held-out episodes of ``savings``, with the next day's carbon published.
+def day_ahead_section(policy: RequestPolicy, config: Config, savings: Savings) -> PageSection:
+    """Report on ``policy`` in the held-out episodes of ``savings``, with the next day's carbon published.
 
     Publication changes neither the optimum nor the cost of running at once, so both come from ``savings``.
     """
@@ -18,13 +19,10 @@ def day_ahead_saving(policy: RequestPolicy, config: Config, savings: Savings) ->
     result = evaluate_held_out(policy, config.with_value("environment.dynamics.options", published))
     assert result.ledger is not None  # on a price trace
     optimum = savings.rows[OPTIMUM].ledger if OPTIMUM in savings.rows else None
-    return Saving.of(result.name, result.description, result.ledger, savings.at_once.ledger, optimum)
-
-
-def describe_day_ahead(saving: Saving) -> str:
-    """Return a sentence that gives the result of `day_ahead_saving` and labels it as hypothetical."""
-    return (
+    saving = Saving.of(result.name, result.description, result.ledger, savings.at_once.ledger, optimum)
+    sentence = (
         f"Hypothetical: if the next day's carbon were known from {DAY_AHEAD}, the frozen agents would "
         f"achieve {cost_change(saving)} ({percent(saving.share)} of the optimum's saving), with "
         f"{percent(saving.ledger.on_time, 2)} of the work on time."
     )
+    return PageSection("The saving with day-ahead carbon data", [sentence])

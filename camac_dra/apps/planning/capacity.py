@@ -65,9 +65,7 @@ def required_capacity(work: Work, rule: Rule, standard: ServiceLevel) -> Need:
     @cache
     def targets_met(units: float) -> tuple[bool, bool]:
         outcome = simulate_queues(work, rule, np.array([units]))
-        return bool(standard.meets_overall_target(outcome)[0]), bool(
-            standard.meets_weekly_targets(outcome)[0]
-        )
+        return standard.meets_overall_target(outcome).item(), standard.meets_weekly_targets(outcome).item()
 
     @cache
     def meets_overall_target(units: float) -> bool:

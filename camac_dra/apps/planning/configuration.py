@@ -105,24 +105,18 @@ class NewFiles:
             raise ConfigurationError(f"--output: {taken[0]} already exists. Move it, or choose another name")
         return new
 
-    def write(
-        self,
-        demand: Demand,
-        source: Path,
-        known: Mapping[str, Any] | None = None,
-        derived: Derived | None = None,
-    ) -> None:
+    def write(self, demand: Demand, source: Path, known: Mapping[str, Any], derived: Derived) -> None:
         """Write the YAML configuration and its trace files, keeping none of them if any write fails.
 
         ``known`` and ``derived`` are as in `configuration`.
         """
         traces = {self.trace: demand.trace()}
         price = None
-        if derived is not None and derived.prices is not None:
+        if derived.prices is not None:
             traces[self.price_trace] = derived.prices.trace(demand.times)
             price = f"./{self.price_trace.name}"
         name = " ".join(source.name.split())
-        text = configuration(demand, name, f"./{self.trace.name}", known or {}, derived, price)
+        text = configuration(demand, name, f"./{self.trace.name}", known, derived, price)
         with ExitStack() as undo:  # the disk may be full
             for path, rows in traces.items():
                 atomic_write_bytes(path, gzip.compress(rows.to_csv(index=False).encode(), 6, mtime=0))
@@ -132,12 +126,7 @@ class NewFiles:
 
 
 def configuration(
-    demand: Demand,
-    source: str,
-    trace: str,
-    known: Mapping[str, Any],
-    derived: Derived | None = None,
-    price: str | None = None,
+    demand: Demand, source: str, trace: str, known: Mapping[str, Any], derived: Derived, price: str | None
 ) -> str:
     """Return the text of a YAML configuration, with comments, for training on the given demand.
 
@@ -149,9 +138,8 @@ def configuration(
             ``weights``, ``constraints``.
         derived: settings derived from deadlines and prices. Weights in ``derived`` override the weights in
             ``known``.
-        price: the path of the price trace, as written in the configuration.
+        price: the path of the price trace, if any, as written in the configuration.
     """
-    derived = derived or Derived()
     episodes = max(40, round(160_000 / demand.episode_length))
     schedule = derived.schedule or Schedule(demand.episode_length, episodes, [64, 64], 0.002)
     first = demand.first_held_out

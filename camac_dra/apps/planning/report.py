@@ -62,11 +62,6 @@ class CapacityPlan:
             ]
         return cls(Path(source.file).stem, resolved, question, case, answers)
 
-    @classmethod
-    def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> CapacityPlan:
-        """Compute the plan from parsed command-line options, keyed by name."""
-        return cls.of(*parse_options(options), screen)
-
     def headline(self) -> str:
         """Return only the headline and its caveats, wrapped for the console."""
         lines = [

@@ -164,9 +164,7 @@ def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = F
     @cache
     def targets_met(capacity: float) -> tuple[bool, bool]:
         outcome = replay(jobs, np.array([capacity]), fixed=fixed)
-        return bool(standard.meets_overall_target(outcome)[0]), bool(
-            standard.meets_weekly_targets(outcome)[0]
-        )
+        return standard.meets_overall_target(outcome).item(), standard.meets_weekly_targets(outcome).item()
 
     candidates = _candidates(jobs, standard.in_time, fixed)
     needed = _smallest_passing(candidates, lambda capacity: targets_met(capacity)[0])

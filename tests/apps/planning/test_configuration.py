@@ -8,7 +8,7 @@ import pytest
 from camac_dra.apps.planning import make_plan
 from camac_dra.apps.planning.cli.init import OPTIONS
 from camac_dra.apps.planning.cli.init_config import init
-from camac_dra.apps.planning.configuration import configuration
+from camac_dra.apps.planning.configuration import Derived, configuration
 from camac_dra.run import main
 from camac_dra.tables import Columns, read_demand
 from camac_dra.utils.errors import TraceError
@@ -69,4 +69,4 @@ def test_without_a_terminal_a_close_call_is_refused(
 def test_capacities_given_by_the_user_are_not_rounded(ambiguous_table: Path) -> None:
     known = {"resource_limits": {"memory": 16.0 * 2**30}}
     demand = read_demand(ambiguous_table, Columns(amount="running"))
-    assert "memory: 17179869184\n" in configuration(demand, "a.csv", "a.csv.gz", known)
+    assert "memory: 17179869184\n" in configuration(demand, "a.csv", "a.csv.gz", known, Derived(), None)

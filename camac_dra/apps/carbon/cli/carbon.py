@@ -61,30 +61,26 @@ def _show_result(
     print("\nThis simulates work that can pause. The report lists the assumptions.\n", flush=True)
     display.say("Completing the report")
     report = _write_report(experiment, comparison, deployed)
-    print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n\n{_next_step()}")
-
-
-def _next_step() -> str:
+    print(f"Report:      {report}\nCurves:      {curves_command(experiment.run.path)}\n")
     options = ("--patience", "12h", "--price", "carbon.csv", "--output", "my.yaml")
-    return f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}"
+    print(f"Next, try your own demand and prices:\n  {format_command('init', 'demand.csv', *options)}")
 
 
 def _write_report(experiment: Experiment, comparison: PricedComparison, deployed: Deployed) -> Path:
     """Extend the run's report by the saving with published carbon, the deployment and the capacity plan."""
-    from camac_dra.apps.carbon.day_ahead import day_ahead_saving, describe_day_ahead
+    from camac_dra.apps.carbon.day_ahead import day_ahead_section
     from camac_dra.models.policy_loading import load_policy
 
     policy = load_policy(experiment.best_checkpoint(), trust=experiment.config)
-    saving = day_ahead_saving(policy, experiment.config, comparison.savings)
-    day_ahead = PageSection("The saving with day-ahead carbon data", [describe_day_ahead(saving)])
+    day_ahead = day_ahead_section(policy, experiment.config, comparison.savings)
     return experiment.write_report(policy, comparison, [day_ahead, deployed.section(), _capacity_plan()])
 
 
 def _capacity_plan() -> PageSection:
     """Plan the capacity for the same teams, and write the plan's own report."""
-    from camac_dra.apps.planning.report import CapacityPlan
+    from camac_dra.apps.planning.report import make_plan
 
-    plan = CapacityPlan.of_options({"file": EXAMPLE})
+    plan = make_plan(EXAMPLE)
     path = plan.write(None, None, format_command("plan", EXAMPLE))
     return PageSection(
         "The capacity that these teams need", [plan.headline(), f"The full plan is in {path}."]

@@ -54,12 +54,12 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     from camac_dra.apps.planning.progress import Screen
-    from camac_dra.apps.planning.report import CapacityPlan
+    from camac_dra.apps.planning.report import CapacityPlan, parse_options
 
     screen = Screen(sys.stdout, sys.stderr)
     try:
         if args.price is None:
-            plan = CapacityPlan.of_options(options, screen)
+            plan = CapacityPlan.of(*parse_options(options), screen)
         else:
             plan = load_entry_point("plan_holding")(options, screen)
         screen.show([plan.text(reading=False)])
