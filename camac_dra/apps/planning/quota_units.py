@@ -62,11 +62,8 @@ def infer_quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> Qu
     notes = []
     for resource, unit in zip(demand.resources, demand.units, strict=True):
         name = unit.name if demand.jobs is not None and unit_time(resource) else resource
-        quantity = (
-            _strip_period(resource_period)
-            if unit.period and (resource_period := _PERIOD.search(resource))
-            else resource
-        )
+        own_period = _PERIOD.search(resource) if unit.period else None
+        quantity = _strip_period(own_period) if own_period else resource
         period = unit.period or step
         scale = 1.0
         if unit.level and period and (demand.sessions or _headings_name_rate(headings, demand)):
@@ -110,13 +107,8 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
     for heading, column in zip(cells.names, cells.columns, strict=True):
         texts = {text.strip() for text in column.to_pylist() if text and len(text.strip()) > 2}
         periods = [_PERIOD.search(text if _PERIOD.search(text) else f"per {text}") for text in texts]
-        if (
-            periods
-            and all(periods)
-            and any(
-                period_match and {_period_seconds(period_match)} != demand_periods for period_match in periods
-            )
-        ):
+        lengths = (_period_seconds(period) for period in periods if period)
+        if all(periods) and any({seconds} != demand_periods for seconds in lengths):
             raise TraceError(
                 f"{source}: the column {heading!r} gives a time period for each quota, but "
                 "periods in a separate column are not supported. Move the period to the heading of the "
@@ -172,27 +164,15 @@ def _headings_name_rate(headings: Sequence[str], demand: Demand) -> bool:
 
 def _find_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
     """Return the index and period of the heading that states a quota per period, such as "kWh per day"."""
-    periods = [_PERIOD.search(heading) for heading in headings]
+    periods = {index: period for index, heading in enumerate(headings) if (period := _PERIOD.search(heading))}
     matches = [
-        match_resource(_strip_period(period_match) if period_match else heading, resource, None)
-        for heading, period_match in zip(headings, periods, strict=True)
+        match_resource(_strip_period(periods[index]) if index in periods else heading, resource, None)
+        for index, heading in enumerate(headings)
     ]
     best = max(Match.UNKNOWN, *matches)
     if best < Match.SIMILAR:  # the column of teams fits as well as any, but has no period
-        best = max(
-            [
-                Match.UNKNOWN,
-                *(match for match, period_match in zip(matches, periods, strict=True) if period_match),
-            ]
-        )
-    return next(
-        (
-            (index, period_match)
-            for index, period_match in enumerate(periods)
-            if period_match and matches[index] is best
-        ),
-        None,
-    )
+        best = max([Match.UNKNOWN, *(matches[index] for index in periods)])
+    return next(((index, period) for index, period in periods.items() if matches[index] is best), None)
 
 
 def _strip_period(period: re.Match[str]) -> str:
