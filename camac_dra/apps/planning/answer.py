@@ -37,24 +37,17 @@ class Question:
 
     def __post_init__(self) -> None:
         """Validate the ranges of the fields."""
-        for is_valid, message in (
-            (
-                1.0 < self.in_time <= 100.0,
-                f"--in_time: must be a percentage above 1 and at most 100, got {self.in_time:g}",
-            ),
-            (self.cost is None or 0.0 <= self.cost < math.inf, f"--cost: must be 0 or more, got {self.cost}"),
-            (
-                self.late_cost is None or 0.0 <= self.late_cost < math.inf,
-                f"--late_cost: must be 0 or more, got {self.late_cost}",
-            ),
-            (self.late_cost is None or self.cost is not None, "--late_cost: requires --cost"),
-            (
-                self.growth is None or -100.0 < self.growth < math.inf,
-                f"--growth: must be above -100, got {self.growth}",
-            ),
-        ):
-            if not is_valid:
-                raise ConfigurationError(message)
+        if not 1.0 < self.in_time <= 100.0:
+            raise ConfigurationError(
+                f"--in_time: must be a percentage above 1 and at most 100, got {self.in_time:g}"
+            )
+        for name, cost in (("--cost", self.cost), ("--late_cost", self.late_cost)):
+            if cost is not None and not 0.0 <= cost < math.inf:
+                raise ConfigurationError(f"{name}: must be 0 or more, got {cost}")
+        if self.late_cost is not None and self.cost is None:
+            raise ConfigurationError("--late_cost: requires --cost")
+        if self.growth is not None and not -100.0 < self.growth < math.inf:
+            raise ConfigurationError(f"--growth: must be above -100, got {self.growth}")
 
 
 @dataclass(frozen=True)

@@ -53,25 +53,18 @@ class Options:
 
     def __post_init__(self) -> None:
         """Raise `ConfigurationError` if an option is out of range."""
-        for name, value, is_valid, rule in (
-            (
-                "--agents_per_actor",
-                self.agents_per_actor,
-                self.agents_per_actor is None or self.agents_per_actor >= 1,
-                "at least 1",
-            ),
-            ("--quorum", self.quorum, 0.0 <= self.quorum <= 1.0, "from 0 to 1"),
-            (
-                "--interval",
-                self.interval,
-                0.0 <= self.interval < math.inf,
-                "a finite number of seconds of at least 0",
-            ),
-            ("patience", self.patience, 1.0 <= self.patience < math.inf, "a finite number of at least 1"),
-            ("outage", self.outage, 0.0 < self.outage < math.inf, "a finite number of seconds above 0"),
-        ):
-            if not is_valid:
-                raise ConfigurationError(f"{name} must be {rule}, got {value}")
+        if self.agents_per_actor is not None and not self.agents_per_actor >= 1:
+            raise ConfigurationError(f"--agents_per_actor must be at least 1, got {self.agents_per_actor}")
+        if not 0.0 <= self.quorum <= 1.0:
+            raise ConfigurationError(f"--quorum must be from 0 to 1, got {self.quorum}")
+        if not 0.0 <= self.interval < math.inf:
+            raise ConfigurationError(
+                f"--interval must be a finite number of seconds of at least 0, got {self.interval}"
+            )
+        if not 1.0 <= self.patience < math.inf:
+            raise ConfigurationError(f"patience must be a finite number of at least 1, got {self.patience}")
+        if not 0.0 < self.outage < math.inf:
+            raise ConfigurationError(f"outage must be a finite number of seconds above 0, got {self.outage}")
 
 
 class DecisionLoop[SummaryType](ABC):
