@@ -1,11 +1,12 @@
 """The options ``--data`` and ``--schedule``: a scenario's own input, and a job shop's output."""
 
+import argparse
 import os
 from collections.abc import Collection, Mapping
 from itertools import chain
 from typing import Any
 
-from camac_dra.cli.order_flags import ORDER_FLAGS, with_order_flags
+from camac_dra.cli.order_flags import ORDER_FLAGS, order_flags, with_order_flags
 from camac_dra.cli.output import print_sentences
 from camac_dra.utils.command_line import output_option, path_option
 from camac_dra.utils.errors import ConfigurationError
@@ -101,17 +102,21 @@ def print_data_notes(config: Config, *, trains: bool) -> None:
     print_sentences("Orders:", chain.from_iterable(files))
 
 
-def check_output_files(config: Config, schedule: str | None, json: str | None) -> None:
-    """Check that ``--schedule`` can be written, and that neither option would replace a file in use.
+def with_test_files(config: Config, args: argparse.Namespace, overrides: Mapping[str, Any]) -> Config:
+    """Return ``config`` with ``--data`` as its test data, for ``evaluate`` or ``deploy``; see `with_data`.
 
     Raises:
-        ConfigurationError, OutputError: a check fails.
+        ConfigurationError, OutputError: ``--schedule`` cannot be written, or it or ``--json`` would replace a
+            file in use.
     """
     from camac_dra.environment.dynamics_api import dynamics_class
+    from camac_dra.models.checkpoint_config import keeps_stored_config
     from camac_dra.training.evaluation.allocation.schedules import check_schedule_path
     from camac_dra.utils.data_files import data_files
 
-    in_use = data_files(config)
+    is_stored = args.checkpoint is not None and keeps_stored_config(args.config, args.size)
+    config = with_data(config, args.data, overrides, order_flags(args), trains=False, is_stored=is_stored)
+    in_use, schedule, json = data_files(config), args.schedule, args.json
     if schedule is not None:
         if not dynamics_class(config.environment).makes_schedules:
             raise ConfigurationError(
@@ -121,3 +126,4 @@ def check_output_files(config: Config, schedule: str | None, json: str | None) -
         in_use.append(schedule)
     if json is not None and os.path.realpath(json) in map(os.path.realpath, in_use):
         raise ConfigurationError(f"--json: {json} is also an input file or the schedule. Choose another name")
+    return config

@@ -10,16 +10,10 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, print_data_notes, with_test_files
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, SCHEDULER, TRUST
-from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, curves_command, print_location, training_entry
-from camac_dra.cli.session import (
-    cluster_address,
-    prepare_session,
-    resolve_checkpoint_and_config,
-    uses_stored_config,
-)
+from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.applications import load_entry_point
 from camac_dra.utils.command_line import (
     EXIT_SIGNAL_BASE,
@@ -130,11 +124,12 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if "?" in (args.plant or ""):  # later errors would quote it
         raise ConfigurationError("--plant: must not have a query string. To authenticate, set PLANT_TOKEN")
     given = _given_options(args)
+    with_settings = [*given, *(f"--{name}" for name in overrides)]
     if is_scheduler(args.plant):
-        return load_entry_point("deploy_jobs")(args, [*given, *(f"--{name}" for name in overrides)])
+        return load_entry_point("deploy_jobs")(args, with_settings)
     if refused := [name for name in given if name in SCHEDULER]:
         raise ConfigurationError(f"{refused[0]}: applies only to --plant slurm: or kubernetes-jobs:CONTEXT")
-    return _deploy_agents(args, overrides, given)
+    return _deploy_agents(args, overrides, with_settings)
 
 
 def _given_options(args: argparse.Namespace) -> list[str]:
@@ -156,9 +151,7 @@ def _deploy_agents(args: argparse.Namespace, overrides: dict[str, Any], given: l
     shop_request = load_entry_point("shop_request")
     shop = None
     if shop_request.is_running_shop(config, args.plant):
-        shop = shop_request.build_request(
-            args, [*given, *(f"--{name}" for name in overrides)], config, request
-        )
+        shop = shop_request.build_request(args, given, config, request)
     else:
         config = _with_files(args, overrides, config)
         if args.plant is not None and args.policy is not None and config.environment.factory is None:
@@ -298,10 +291,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
 
 def _with_files(args: argparse.Namespace, overrides: dict[str, Any], config: Config) -> Config:
     """Return ``config`` with ``--data``, and check the output files."""
-    config = with_data(
-        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
-    )
-    check_output_files(config, args.schedule, args.json)
+    config = with_test_files(config, args, overrides)
     if args.schedule is not None and args.steps is not None:
         raise ConfigurationError("--schedule: needs the whole episode, so it cannot be used with --steps")
     return config

@@ -8,16 +8,10 @@ from pathlib import Path
 from textwrap import fill
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.cli.data import DATA, SCHEDULE, check_output_files, print_data_notes, with_data
+from camac_dra.cli.data import DATA, SCHEDULE, print_data_notes, with_test_files
 from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
-from camac_dra.cli.order_flags import order_flags
 from camac_dra.cli.output import current_command, training_entry
-from camac_dra.cli.session import (
-    cluster_address,
-    prepare_session,
-    resolve_checkpoint_and_config,
-    uses_stored_config,
-)
+from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, output_option
 from camac_dra.utils.errors import ConfigurationError, check_integer
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
@@ -127,10 +121,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _check_outputs(args)
     workers, address = _worker_options(args)
     folder, config = resolve_checkpoint_and_config(args, overrides)
-    config = with_data(
-        config, args.data, overrides, order_flags(args), trains=False, is_stored=uses_stored_config(args)
-    )
-    check_output_files(config, args.schedule, args.json)
+    config = with_test_files(config, args, overrides)
     names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy

@@ -70,13 +70,6 @@ def resumable_path(path: str) -> str:
     return persistent_output_path(path)
 
 
-def uses_stored_config(args: argparse.Namespace) -> bool:
-    """Return whether the options select the configuration that a checkpoint stores."""
-    from camac_dra.models.checkpoint_config import keeps_stored_config
-
-    return args.checkpoint is not None and keeps_stored_config(args.config, args.size)
-
-
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
