@@ -7,9 +7,9 @@ import pytest
 from ray.util import metrics
 
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.deployment.runtime import gauges
+from camac_dra.deployment.runtime import ray_metrics
 from camac_dra.deployment.runtime.deployment import Deployment
-from camac_dra.deployment.runtime.ledger import DecisionMetrics
+from camac_dra.deployment.runtime.ray_metrics import DecisionMetrics
 from camac_dra.models.heuristics import FairShare
 from camac_dra.utils.schema import Config
 from tests.deployment.test_ledger import AGENTS, column, entry
@@ -25,7 +25,7 @@ def exported(monkeypatch):
         values[gauge.info["name"].removeprefix("camac_dra_"), tags["agent"]] = value
 
     monkeypatch.setattr(metrics.Gauge, "set", record)
-    monkeypatch.setattr(gauges, "refresh_seconds", lambda: 0.01)
+    monkeypatch.setattr(ray_metrics, "refresh_seconds", lambda: 0.01)
     return values
 
 
@@ -58,5 +58,5 @@ def test_refresh_thread_stops_when_the_deployment_closes(exported, ray_cluster):
 
 @pytest.mark.parametrize(("milliseconds", "seconds"), [(10_000, 5.0), (2_000, 1.0), (100, 0.5)])
 def test_gauges_are_set_twice_in_each_export_period(monkeypatch, milliseconds, seconds):
-    monkeypatch.setattr(gauges, "metrics_export_seconds", lambda: milliseconds / 1000)
-    assert gauges.refresh_seconds() == seconds
+    monkeypatch.setattr(ray_metrics, "metrics_export_seconds", lambda: milliseconds / 1000)
+    assert ray_metrics.refresh_seconds() == seconds

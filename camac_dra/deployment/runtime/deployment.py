@@ -20,9 +20,10 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.allocation_host import AgentHost
 from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, merge_answers
 from camac_dra.deployment.runtime.host import BatchPolicy
-from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionMetrics, DecisionRecord, shortfalls_for
+from camac_dra.deployment.runtime.ledger import COLUMNS, DecisionRecord, shortfalls_for
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread
+from camac_dra.deployment.runtime.ray_metrics import DecisionMetrics
 from camac_dra.deployment.runtime.shop_fallback import decide_incomplete_auctions, fallback_rule
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext

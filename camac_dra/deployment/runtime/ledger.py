@@ -1,4 +1,4 @@
-"""Per-agent records of every decision: a CSV log, Ray metrics and a summary of unmet demand.
+"""Per-agent records of every decision: a CSV log and a summary of unmet demand.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -14,11 +14,9 @@ from itertools import pairwise, product
 from pathlib import Path
 
 import numpy as np
-from ray.util import metrics
 
 from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decision
-from camac_dra.deployment.runtime.gauges import Gauges
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.file_handler import output_errors
@@ -265,60 +263,6 @@ def _is_scarce(record: DecisionRecord, groups: Groups) -> np.ndarray:
 
 def _explain_fallback(source: str) -> str:
     return f"it fell back to its fair share, since {FALLBACKS[source]}"
-
-
-class RuntimeMetrics:
-    """Exports latencies and fallbacks as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``."""
-
-    def __init__(self, agents: Sequence[str]) -> None:
-        self._agents = _as_tags(agents)
-        self._fallbacks = metrics.Counter(
-            "camac_dra_fallbacks",
-            "Decisions in which a fallback stood in for an agent",
-            tag_keys=("agent", "reason"),
-        )
-        self._seconds = metrics.Histogram(
-            "camac_dra_decision_seconds",
-            "Decision latency in seconds, from observation to grants or actions",
-            [0.01, 0.03, 0.1, 0.3, 1, 3, 10],
-        )
-
-    def count(self, seconds: float, sources: np.ndarray) -> None:
-        """Count a decision, given its latency and the source (N,) of each agent's part."""
-        self._seconds.observe(seconds)
-        for agent, source in zip(self._agents, sources.tolist(), strict=True):
-            if source in FALLBACKS:
-                self._fallbacks.inc(tags={"agent": agent, "reason": source})
-
-
-class DecisionMetrics(RuntimeMetrics):
-    """Also exports the amounts of the latest decision as gauges, until `close`."""
-
-    def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
-        super().__init__(agents)
-        descriptions = {
-            "wanted": "Maximum units that the agent could request",
-            "asked": "Units that the agent requested, after the agreement protocol",
-            "granted": "Units granted to the agent",
-            "limit": "Limit set by the plant, which may differ from the grant",
-            "used": "Units that the agent used or reserved",
-            "price": "Clearing price above the tariff, if agents bid",
-        }
-        self._gauges = Gauges(descriptions, self._agents, _as_tags(resources))
-
-    def add(self, record: DecisionRecord) -> None:
-        """Update the Ray metrics with one decision's latency, fallbacks and resource amounts."""
-        self.count(record.seconds, record.decision.sources)
-        self._gauges.show(record.columns())
-
-    def close(self) -> None:
-        """Stop refreshing the gauges, which Ray then drops."""
-        self._gauges.close()
-
-
-def _as_tags(names: Sequence[str]) -> list[str]:
-    """Escape the characters outside ASCII, which Ray refuses in the tags of a metric."""
-    return [name.encode("ascii", "backslashreplace").decode() for name in names]
 
 
 def log_rows(path: Path, columns: Sequence[str], rows: Iterable[Sequence[object]]) -> None:

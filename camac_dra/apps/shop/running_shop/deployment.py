@@ -27,9 +27,9 @@ from camac_dra.apps.shop.running_shop.watch import Watch, describe
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.deployment.runtime.decision import AGENTS, BASELINE, fallback_reason
 from camac_dra.deployment.runtime.host import BatchPolicy
-from camac_dra.deployment.runtime.ledger import RuntimeMetrics
 from camac_dra.deployment.runtime.loop import DecisionLoop, Options
 from camac_dra.deployment.runtime.plant_thread import PlantThread, count_problem
+from camac_dra.deployment.runtime.ray_metrics import RuntimeMetrics
 from camac_dra.deployment.runtime.reporter import OPEN_ORDERS
 from camac_dra.deployment.runtime.runtime_telemetry import RuntimeTelemetry
 from camac_dra.environment.scenarios.job_shop.order_book.priorities import Rule
