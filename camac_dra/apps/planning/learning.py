@@ -68,9 +68,7 @@ def _learn_gains(training: Work) -> np.ndarray:
         order = _order_by_bid(training, gains)
         history: list[tuple[np.ndarray, np.ndarray]] = []
         simulate_queues(training, Rule(order), capacities, history)
-        load, rank = (
-            np.array(column) for column in zip(*history[: len(training.amounts)], strict=True)
-        )  # (T, B) each
+        load, rank = map(np.array, zip(*history[: len(training.amounts)], strict=True))  # (T, B) each
         prices = np.maximum(-order.keys[load, rank], 0.0)
         observed, realized = _hindsight_gains(values, gains, load, prices)
         gains[observed] += (realized[observed] - gains[observed]) / (1.0 + 0.3 * iteration)

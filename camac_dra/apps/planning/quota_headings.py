@@ -37,9 +37,8 @@ def match_resource(heading: str, resource: str, step_seconds: float | None) -> M
         return Match.SAME
     step = {_STEPS.get(round(step_seconds or 0), "")}  # "per day" adds nothing to daily steps
     target_words = _resource_words(resource) - _USAGE
-    heading_words = _resource_words(heading) - (
-        step if "hour" in target_words else step - {"hour"}
-    )  # GPU-hours may be a budget
+    implied = step if "hour" in target_words else step - {"hour"}  # GPU-hours may be a budget
+    heading_words = _resource_words(heading) - implied
     target_words -= step
     if not heading_words:
         return Match.GENERIC

@@ -18,9 +18,8 @@ _TOTAL = re.compile(
     r"|σύνολο)\b|[总總小][计計]|합계|소계"
     r"|^(used|in use|average|mean|median|capacity|[cg]pus)$"  # other summary rows
 )
-_MIN_SUBTOTAL_COVERAGE = (
-    0.25  # fraction of all units; subtotals that cover less are coincidences, common in long lists
-)
+# A fraction of all units. Subtotals that cover less are coincidences, common in long lists.
+_MIN_SUBTOTAL_COVERAGE = 0.25
 _ROUNDING = 2e-3  # relative tolerance of a total
 
 

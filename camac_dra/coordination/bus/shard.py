@@ -93,11 +93,8 @@ class Shard:
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
-        for (
-            name,
-            offsets,
-        ) in hello.unregistered.items():  # unless the agent has a new host, now or soon
-            if self._recipient(name).host is None:
+        for name, offsets in hello.unregistered.items():
+            if self._recipient(name).host is None:  # unless the agent has a new host, now or soon
                 self._unregistered.setdefault(name, (client, offsets))
         for name in hello.names:
             self._recipient(name)

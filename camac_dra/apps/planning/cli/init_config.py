@@ -167,11 +167,8 @@ def _add_prices(
 def _check_patience(patience: int, demand: Demand, source: Source) -> None:
     """Raise `ConfigurationError` unless some work can wait; ``patience`` is the longest, in steps."""
     if patience <= 1:
-        step = (
-            ""
-            if demand.step_seconds is None
-            else (f" (the table has one step every {format_step(demand.step_seconds)})")
-        )
+        seconds = demand.step_seconds
+        step = "" if seconds is None else f" (the table has one step every {format_step(seconds)})"
         raise ConfigurationError(
             f"--patience: {source.patience!r} is too short to postpone work until prices are lower. No work "
             f"may wait longer than one step{step}. Set --patience to at least two steps, or use a table "

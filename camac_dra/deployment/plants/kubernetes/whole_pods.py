@@ -122,9 +122,8 @@ class _Ledger:
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
             own = self._namespaces[row].largest
             pod = own if own.any() else largest
-            self._admit(
-                row, pod * (pod <= self._available_capacity(row)), 1
-            )  # a pod without GPUs needs no free GPU
+            fits = pod <= self._available_capacity(row)  # a pod without GPUs needs no free GPU
+            self._admit(row, pod * fits, 1)
         # Every other turn goes to the empty namespaces, which have no other way to reveal their demand.
         for row in rotate(empty if empty and turn % 2 else rows, turn // 2)[:1]:
             self.quotas[row] += self._extra_headroom(row, largest)
