@@ -95,8 +95,7 @@ class Plant(ABC):
         section = environment_section(config).model_copy(update={"credit": "individual", "agreement": None})
         self.env = VectorEnvironment(section, num_envs=1, dynamics=dynamics, endless=endless)
         self._step = 0
-        self._last_requests: np.ndarray | None = None  # (N, R) last argument of `allocate`
-        self._last_grants: np.ndarray | None = None  # (N, R) last result of `allocate`
+        self._allocated: tuple[np.ndarray, np.ndarray] | None = None  # the last requests and grants (N, R)
 
     def observe(self) -> PlantState:
         """Return the plant's current state: observations, request limits, capacities and weights."""
@@ -129,9 +128,8 @@ class Plant(ABC):
         Raises:
             ActionError: a request is negative or NaN, or the shape is wrong.
         """
-        self._last_requests = requests.copy()
-        self._last_grants = self.env.grants_of(requests[None])[0]
-        return self._last_grants.copy()
+        self._allocated = requests.copy(), self.env.grants_of(requests[None])[0]
+        return self._allocated[1].copy()
 
     @abstractmethod
     def apply(self, grants: np.ndarray) -> Effect:
@@ -181,9 +179,9 @@ class Plant(ABC):
         `allocate` call, and the simulation is given the requests from that call. This lets it detect requests
         that exceeded the capacity. If ``grants`` has any other value, it is used as the requests.
         """
-        as_allocated = self._last_grants is not None and np.array_equal(grants, self._last_grants)
-        requests = self._last_requests if as_allocated and self._last_requests is not None else grants
-        self._last_requests = self._last_grants = None
+        last_requests, last_grants = self._allocated or (grants, grants)
+        requests = last_requests if np.array_equal(grants, last_grants) else grants
+        self._allocated = None
         before = self.env.state
         result = self.env.step_requests(requests[None])
         self._step += 1
@@ -251,7 +249,7 @@ class SimulatedPlant(Plant):
 
         This is the default allocation, which applies when the agents' decisions are not used.
         """
-        self._last_grants = None
+        self._allocated = None
         effect = self._advance(np.minimum(self.env.state.offer.most[0], self.env.state.fair_share[0]))
         return replace(effect, used=effect.grants)
 
@@ -428,7 +426,7 @@ class MeasuredPlant(Plant):
         used = self._measurement.used
         if used is None:
             used = np.maximum(self._previous_measurement.demand - self._measurement.demand, 0.0)
-        self._last_grants = None
+        self._allocated = None
         return replace(self._advance(used), grants=used, used=used)
 
     def _advance(self, grants: np.ndarray) -> Effect:
