@@ -160,7 +160,7 @@ def test_copies_that_ignore_their_seeds_are_reported(options, warnings):
 def test_validation_plays_different_days_of_a_sequence():
     config = build_config(settings(order="reset", validation=starting(100)))
     task = task_for(config).variant(config.for_validation())
-    means = task._plan_metrics(RandomPolicy(), 6, 1, None, isolated=False)()
+    means = task._plan_metrics(RandomPolicy(), 6, 1, None)()
     assert means["info/day"] == 102.5
 
 

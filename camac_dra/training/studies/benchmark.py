@@ -13,7 +13,7 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
@@ -370,10 +370,8 @@ def _train(config: Config) -> dict[str, Any]:
         history = experiment.loop.history
         counters = experiment.algorithm.counters
         policy = load_policy(experiment.best_checkpoint(), trust=config)
-        training = config.training
-        episodes = training.evaluation_episodes
-        seed = training.evaluation_seed
-        measures, _ = task_for(config).variant(config.held_out()).score(policy, episodes, seed, isolated=True)
+        task = replace(task_for(config).variant(config.held_out()), isolated=True)
+        measures, _ = task.score(policy, config.training.evaluation_episodes, config.training.evaluation_seed)
     return {
         "status": status.value,
         "episodes": counters.episodes,

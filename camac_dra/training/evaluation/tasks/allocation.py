@@ -94,15 +94,7 @@ class AllocationTask(Task):
         links = degrees.clip(max=problem.max_neighbors or problem.num_agents).sum()
         return {f"training/{MESSAGES_PER_DECISION}": float(links)}
 
-    def score(
-        self,
-        policy: RequestPolicy,
-        num_episodes: int,
-        seed: int,
-        champion: Champion | None = None,
-        *,
-        isolated: bool = False,
-    ) -> tuple[dict[str, float], float]:
+    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
         """Score a policy by the `deciding_metric`."""
         result = evaluate(policy, self.config, num_episodes, seed)
         return result.means(), self._checkpoint_score(result)

@@ -44,12 +44,12 @@ class CompetitiveTask(ThirdPartyTask):
         )
 
     def _plan_metrics(
-        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
+        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[dict[str, float]]:
         """Add the `plan_competitive_metrics`, whose games against random play give the ``score_metric``."""
         from camac_dra.training.evaluation.third_party.competition import plan_competitive_metrics
 
-        self_play = super()._plan_metrics(policy, num_episodes, seed, champion, isolated)
+        self_play = super()._plan_metrics(policy, num_episodes, seed, champion)
         matches = plan_competitive_metrics(
             policy, champion, self.config.environment, num_episodes, seed, isolated=self._isolates_validation
         )

@@ -42,11 +42,13 @@ class Task(ABC):
 
     Attributes:
         config: the full configuration.
+        isolated: whether `score` must play the very episodes of the baselines; see `PolicyRow`.
         curve_budget: the episodes that extra points on TensorBoard's curves may cost.
-        uses_champion: whether `score` needs the run's best policy so far.
+        uses_champion: whether `plan_score` needs the run's best policy so far.
     """
 
     config: Config
+    isolated: bool = False
     curve_budget: ClassVar[CurveBudget] = THIRD_PARTY_BUDGET
     uses_champion: ClassVar[bool] = False
     trains_on_excerpts: ClassVar[bool] = True  # whether training episodes may end before their data do
@@ -82,19 +84,10 @@ class Task(ABC):
         return {}
 
     @abstractmethod
-    def score(
-        self,
-        policy: RequestPolicy,
-        num_episodes: int,
-        seed: int,
-        champion: Champion | None = None,
-        *,
-        isolated: bool = False,
-    ) -> tuple[dict[str, float], float]:
+    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
         """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
 
-        Benchmarks need the `scenario_metric`, ``efficiency`` or ``return_per_agent``. See `PolicyRow` for
-        ``isolated``.
+        Benchmarks need the `scenario_metric`, ``efficiency`` or ``return_per_agent``.
         """
 
     def scenario_metric(self) -> ScoreMetric | None:
@@ -129,10 +122,10 @@ class Task(ABC):
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
         """Plan `score`, so that workers can play its episodes together with those of other policies."""
-        return partial(self.score, policy, num_episodes, seed, champion)
+        return partial(self.score, policy, num_episodes, seed)
 
     def num_matchups(self) -> int:
-        """Return how many times `score` plays its episodes, at most."""
+        """Return how many times `plan_score` plays its episodes, at most."""
         return 1
 
     @abstractmethod

@@ -161,29 +161,15 @@ class ThirdPartyTask(Task):
 
         return prepared_audits(self.config)
 
-    def score(
-        self,
-        policy: RequestPolicy,
-        num_episodes: int,
-        seed: int,
-        champion: Champion | None = None,
-        *,
-        isolated: bool = False,
-    ) -> tuple[dict[str, float], float]:
+    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
         """Score a policy by ``environment.score_metric``, or else by its `team_score`."""
-        return self.plan_score(policy, num_episodes, seed, champion, isolated=isolated)()
+        return self.plan_score(policy, num_episodes, seed, None)()
 
     def plan_score(
-        self,
-        policy: RequestPolicy,
-        num_episodes: int,
-        seed: int,
-        champion: Champion | None = None,
-        *,
-        isolated: bool = False,
+        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
         """Plan `score`."""
-        planned = self._plan_metrics(self._trained(policy), num_episodes, seed, champion, isolated)
+        planned = self._plan_metrics(self._trained(policy), num_episodes, seed, champion)
 
         def result() -> tuple[dict[str, float], float]:
             metrics = planned()
@@ -302,15 +288,14 @@ class ThirdPartyTask(Task):
         return self.variant(self.config.held_out()).config.environment
 
     def _plan_metrics(
-        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None, isolated: bool
+        self, policy: JointPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[dict[str, float]]:
         """Plan the mean metrics of a policy, with a ``score`` unless that is its return."""
         from camac_dra.training.evaluation.third_party.rows import PolicyRow
 
         factory = ForeignFactory.of(self.config.environment)
-        episodes = PolicyRow(
-            factory, num_episodes, seed, policy, isolated or self._isolates_validation
-        ).plan()
+        isolated = self.isolated or self._isolates_validation
+        episodes = PolicyRow(factory, num_episodes, seed, policy, isolated).plan()
         return lambda: episodes().means()
 
     @staticmethod
