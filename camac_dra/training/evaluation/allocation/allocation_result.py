@@ -213,9 +213,12 @@ class Comparison(ComparisonResult):
 
     def report(self, config: Config, policy: RequestPolicy, title: str) -> Page:
         """Rank the policies. If the scenario has queues, one episode is run again as an example."""
+        from camac_dra.training.evaluation.allocation.episode_report import episode_sections  # loads pandas
+
         problem = config.environment.held_out()
         row = self.rows[policy.name]
-        sections, tables = self._example_episode(config, policy)
+        rule = self.simple_rule
+        sections, tables = episode_sections(config, policy, rule.name, self.seed) if rule else ([], {})
         unseen = ", not seen in training" if is_trained(row) and self.audit.held_out else ""
         finding = Finding(
             f"{title}: {describe_problem(problem)}, in {self.num_episodes} test episodes of "
@@ -232,15 +235,6 @@ class Comparison(ComparisonResult):
             [_ranking_section(self, row), *sections],
         )
         return Page([finding], tables=tables)
-
-    def _example_episode(
-        self, config: Config, policy: RequestPolicy
-    ) -> tuple[list[PageSection], dict[str, str]]:
-        from camac_dra.training.evaluation.allocation.episode_report import episode_sections  # loads pandas
-
-        if (rule := self.simple_rule) is None:
-            return [], {}
-        return episode_sections(config, policy, rule.name, self.seed)
 
 
 # Tables

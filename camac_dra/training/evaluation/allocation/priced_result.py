@@ -15,14 +15,17 @@ from camac_dra.training.evaluation.allocation.allocation_result import (
 from camac_dra.training.evaluation.allocation.savings import Savings
 from camac_dra.training.evaluation.allocation.savings_text import (
     cautions,
+    cells,
+    conclusion,
     footnotes,
+    full_name,
     is_agents,
-    savings_table,
     span,
 )
 from camac_dra.training.evaluation.result import SINGLE_RUN_NOTE
 from camac_dra.training.evaluation.verdict import Verdict, deploy_advice
 from camac_dra.utils.reporting.page import Finding, Page
+from camac_dra.utils.reporting.progress import make_result_table
 from camac_dra.utils.schema import Config
 
 _NOTABLE_BACKLOG = 0.05  # share of all work
@@ -52,12 +55,17 @@ class PricedComparison(ComparisonWithSavings):
 
     def table(self, *, brief: bool = False) -> Table:
         """Return the savings as a table for the terminal; if ``brief``, without the seed and footnotes."""
-        period = span(self.savings, self.audit.adjective)
+        savings, verdict = self.savings, self.verdict
+        period = span(savings, self.audit.adjective)
         title = period if brief else f"{period}, seed {self.seed}"
-        definitions = [] if brief else footnotes(self.savings)
+        definitions = [] if brief else footnotes(savings)
         unknown = [] if self.reference.optimum is not None else [describe_optimum(self.reference)]
         notes = [*self.data_caveats(), *self._backlog_caution(), *definitions, *unknown, *remarks(self)]
-        return savings_table(self.savings, self.verdict, title, notes)
+        caption = "\n".join([*conclusion(savings, verdict), *cautions(savings), "", *notes]).rstrip()
+        commands = [] if verdict is None else verdict.terminal_lines()
+        return make_result_table(
+            *cells(savings), full_name(savings.subject), title=title, caption=caption, commands=commands
+        )
 
     def _backlog_caution(self) -> list[str]:
         """Return a warning if much of the work never ran, as when the patience is near the episode length."""
@@ -81,7 +89,7 @@ class PricedComparison(ComparisonWithSavings):
         finding = Finding(
             f"{title}: {describe_problem(problem)}, in {span(savings, self.audit.adjective)}",
             savings_report.headline(savings, verdict),
-            savings_report.lead(savings, verdict),
+            " ".join([*conclusion(savings, verdict), "The baseline is to run everything at once."]),
             [
                 *self.data_caveats(),
                 *cautions(savings),

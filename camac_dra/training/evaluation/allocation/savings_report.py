@@ -14,7 +14,6 @@ from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.training.evaluation.allocation.savings import LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.allocation.savings_text import (
     cells,
-    conclusion,
     cost_change,
     footnotes,
     format_date,
@@ -62,11 +61,6 @@ def headline(savings: Savings, verdict: Verdict | None) -> list[str]:
     if verdict.outcome != "loss":
         return [result, verdict.no_winner_headline(rival)]
     return [f"{rival.capitalize()} does better.", result]
-
-
-def lead(savings: Savings, verdict: Verdict | None) -> str:
-    """Return the savings report's opening paragraph: how the policy did, and against which baseline."""
-    return " ".join([*conclusion(savings, verdict), "The baseline is to run everything at once."])
 
 
 def facts(savings: Savings) -> Iterator[tuple[str, str]]:

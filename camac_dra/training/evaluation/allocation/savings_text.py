@@ -4,16 +4,12 @@ The HTML report reuses this text.
 """
 
 import math
-from collections.abc import Sequence
 from datetime import datetime
-
-from rich.table import Table
 
 from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.models.run_status import STARTING_WEIGHTS
 from camac_dra.training.evaluation.allocation.savings import AGENTS, LEARNING, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.verdict import UNTRAINED, Verdict
-from camac_dra.utils.reporting.progress import make_result_table
 
 _BOOKING_NOTE = (
     "Of optimum: a policy's saving as a share of the optimum's saving. Both savings are relative to running "
@@ -30,16 +26,6 @@ _HOW_AGENTS_LEARN = (
     "fitted to generated series."
 )
 _MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
-
-
-def savings_table(savings: Savings, verdict: Verdict | None, title: str, notes: Sequence[str]) -> Table:
-    """Return the terminal table of savings, with the conclusion and the ``notes`` below the table."""
-    headings, rows = cells(savings)
-    commands = [] if verdict is None else verdict.terminal_lines()
-    caption = "\n".join([*conclusion(savings, verdict), *cautions(savings), "", *notes]).rstrip()
-    return make_result_table(
-        headings, rows, full_name(savings.subject), title=title, caption=caption, commands=commands
-    )
 
 
 def footnotes(savings: Savings) -> list[str]:

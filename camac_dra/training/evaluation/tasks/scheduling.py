@@ -124,7 +124,7 @@ class SchedulingTask(AllocationTask):
             TardinessComparison if has_due_dates else ScheduleComparison,
             is_history=options.orders is not None and not options.replays_file,
             schedules={result.name: result.schedules for result in results},
-            num_available=_num_replayed(problem) or len(results[0].schedules),
+            num_available=len(options.read() if options.replays_file else results[0].schedules),
             sigma=options.sigma,
             data_notes=dynamics_class(problem).data_notes(problem),
         )
@@ -170,9 +170,3 @@ def _joined(parts: Sequence[EvaluationResult]) -> EvaluationResult:
 
 def _options(problem: EnvironmentConfig) -> Any:
     return dynamics_class(problem).options_of(problem)
-
-
-def _num_replayed(problem: EnvironmentConfig) -> int:
-    """Return the number of a file's shops, or 0 if episodes are drawn."""
-    options = _options(problem)
-    return len(options.read()) if options.replays_file else 0
