@@ -4,10 +4,9 @@ import logging
 import math
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from contextlib import AbstractContextManager, ExitStack, closing
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 from camac_dra.environment.dynamics_api import fit_run_to_data
@@ -100,7 +99,7 @@ class SessionOptions:
     trust: Trust = False  # which code a checkpoint may import, see `saved_config`
 
 
-class Experiment:
+class Experiment(AbstractContextManager["Experiment"]):
     """A training run with its directory, algorithm and training loop.
 
     Create an experiment with `start` or `resume`, and call `close` when done. If sampling needs Ray, the
@@ -458,12 +457,7 @@ class Experiment:
         self._session.close()
         self.run.close()
 
-    def __enter__(self) -> Experiment:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
 
 

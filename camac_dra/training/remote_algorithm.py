@@ -2,13 +2,13 @@
 
 import socket
 from contextlib import suppress
+from functools import partialmethod
 from typing import Any
 
 import numpy as np
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from camac_dra.models.acting import JointPolicy
 from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 from camac_dra.training.global_generators import seed_global_generators
@@ -69,30 +69,6 @@ class RemoteAlgorithm:
             ray.kill(self._actor)
             raise
 
-    def train(self) -> dict[str, Any]:
-        """Run one training iteration on the GPU node."""
-        return self._call("train")
-
-    def joint_policy(self) -> JointPolicy:
-        """Fetch the current policies from the GPU node, and return a copy whose tensors are on the CPU."""
-        return self._call("joint_policy")
-
-    def workers(self) -> list[Any]:
-        """Return the Ray actors of the workers that are up."""
-        return self._call("workers")
-
-    def get_training_state(self) -> dict[str, Any]:
-        """Return the state for a checkpoint."""
-        return self._call("get_training_state")
-
-    def set_training_state(self, state: dict[str, Any]) -> None:
-        """Restore a state from `get_training_state`."""
-        self._call("set_training_state", state)
-
-    def lost_on_resume(self) -> str | None:
-        """Return a warning about any state that could not be restored on resume, or None."""
-        return self._call("lost_on_resume")
-
     def stop(self) -> None:
         """Stop the algorithm's processes, and release the GPU."""
         self._watch.close()
@@ -118,6 +94,14 @@ class RemoteAlgorithm:
         vars(self).update(mirrored)
         emit_records(records)
         return result
+
+    # The other methods of `TrainingAlgorithm` run on the GPU node.
+    train = partialmethod(_call, "train")
+    joint_policy = partialmethod(_call, "joint_policy")
+    workers = partialmethod(_call, "workers")
+    get_training_state = partialmethod(_call, "get_training_state")
+    set_training_state = partialmethod(_call, "set_training_state")
+    lost_on_resume = partialmethod(_call, "lost_on_resume")
 
 
 class _Host:

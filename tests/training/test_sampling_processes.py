@@ -87,9 +87,8 @@ def check_resume(algorithm: ArrayAlgorithm) -> None:
 
 def check_stale_fragments_are_discarded(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
     """Fragments sampled with outdated weights are not used for training."""
-    weights = algorithm.learner.inference_weights()
     now = algorithm.counters.iterations
-    algorithm.processes.set_weights(weights, Counters(now + 1))
+    algorithm.processes.send_weights(Counters(now + 1))
     with caplog.at_level(logging.WARNING):
         assert algorithm.processes.sample() == []
     assert "fragment from worker 2: weights are 2 updates old, the limit is 1" in caplog.text

@@ -4,7 +4,8 @@ The code shared with DQN is in ``replay_learner.py``.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from functools import cached_property
 from typing import Any
 
 import torch
@@ -16,11 +17,9 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import SquashedGaussianHead
 from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import ReturnScaler
-from camac_dra.models.team import PolicyMapping
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.training.algorithms.learner import Batch, UpdateMetrics
 from camac_dra.training.algorithms.replay_learner import ReplayLearner, ReplayNetworks
-from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ModelConfig
 
 INITIAL_TEMPERATURE = 0.1  # initial weight of the entropy term
@@ -77,12 +76,10 @@ class SAC(ReplayLearner[SACNetworks]):
     minimised in a single optimiser step.
     """
 
-    def __init__(
-        self, config: Config, team: PolicyMapping, policies: Mapping[str, SACNetworks] | None = None
-    ) -> None:
-        """Use the networks in ``policies``, or create new ones."""
-        super().__init__(config, team, policies)
-        self.target_entropy = -float(next(iter(self.policies.values())).head.action_shape[0])  # nats
+    @cached_property
+    def target_entropy(self) -> float:
+        """The entropy, in nats, towards which the temperature steers the policy."""
+        return -float(next(iter(self.policies.values())).head.action_shape[0])
 
     def make_policy(self, generator: torch.Generator) -> SACNetworks:
         """Return the networks of one policy."""

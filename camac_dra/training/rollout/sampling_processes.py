@@ -58,11 +58,7 @@ class SamplingProcesses(WorkerPool, CentralRollout):
 
     def send_weights(self, counters: Counters) -> None:
         """Sample future fragments with the learner's weights."""
-        self.set_weights(self.learner.inference_weights(), counters)
-
-    def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
-        """Set the policy weights with which future fragments are sampled; see `EnvRunner.set_weights`."""
-        self._acting = ray.put((weights, counters))
+        self._acting = ray.put((self.learner.inference_weights(), counters))
         self._updates = counters.iterations
 
     def _sample_fragments(self) -> list[Fragment]:

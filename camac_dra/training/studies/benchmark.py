@@ -11,8 +11,8 @@ Runs that have a result.json are skipped, and an interrupted run resumes from it
 
 import os
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing, contextmanager, nullcontext
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, closing, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
 from importlib import import_module
@@ -308,10 +308,16 @@ def execute_run(
     name = settings["run"]["name"]
     load_config = partial(build_config, parse_yaml(configs[name], CONFIG), {"training.name": name})
     try:
-        with _checked_on_error(f"the run {name}", load_config):
-            _write_result(load_config(), settings["run"]["algorithm"], shared)
+        _write_result(load_config(), settings["run"]["algorithm"], shared)
     except WorkerStartError as error:  # after an exception, Tune would try again
         tune.report({_START_FAILURE: str(error)})
+    except Exception:  # it is a failure to start if this process fails the check that `grid` has passed
+        try:
+            check_training_setup(load_config().with_value("training.check_memory", False), gpu_elsewhere=True)
+        except Exception as error:  # noqa: BLE001 (the user's code may raise anything)
+            tune.report({_START_FAILURE: str(local_failure(f"the run {name}", error))})
+            return
+        raise
 
 
 def _write_result(original: Config, algorithm: str, shared: SharedFolder | None) -> None:
@@ -319,21 +325,6 @@ def _write_result(original: Config, algorithm: str, shared: SharedFolder | None)
         run_dir = Path(config.training.output_dir) / str(config.training.name)
         result = _evaluate_baselines(config, run_dir) if algorithm == RULES else _train(config)
         atomic_write_bytes(run_dir / RESULT, json_bytes(result))
-
-
-@contextmanager
-def _checked_on_error(role: str, load_config: Callable[[], Config]) -> Iterator[None]:
-    """After an error, raise `WorkerStartError` if this process fails the check that `grid` has passed."""
-    try:
-        yield
-    except WorkerStartError:
-        raise
-    except Exception:
-        try:
-            check_training_setup(load_config().with_value("training.check_memory", False), gpu_elsewhere=True)
-        except Exception as error:  # noqa: BLE001 (the user's code may raise anything)
-            raise local_failure(role, error) from None
-        raise
 
 
 class _StartFailureStopper(Stopper):
