@@ -50,6 +50,7 @@ from camac_dra.training.persistence.run_directory import (
     RunDirectory,
     find_run_directory,
     has_only_startup_files,
+    read_metrics,
     recorded_data,
 )
 from camac_dra.training.persistence.stores import check_no_credentials, is_url
@@ -280,7 +281,7 @@ class Experiment(AbstractContextManager["Experiment"]):
                 task_for(config).check_episodes()  # shows the outputs that the run has not recorded
                 changed -= outputs.written()
             changed |= changes.keys() & {"environment.reward_fn"}
-            if changed and same_command and run.read_metrics().get("status") != Status.FAILED.value:
+            if changed and same_command and read_metrics(run.path).get("status") != Status.FAILED.value:
                 raise changed_inputs_error(run.path, changed)
             experiment = cls(config, run, options, outputs, team)
             undo.callback(experiment.close)
@@ -301,7 +302,7 @@ class Experiment(AbstractContextManager["Experiment"]):
         ``changes`` are the changed settings. ``invalidating`` changes make a finished result invalid.
         """
         later = self.run.checkpoints.later_than(checkpoint.iteration)
-        recorded = None if later else self.run.read_metrics().get("status")
+        recorded = None if later else read_metrics(self.run.path).get("status")
         seconds = self.loop.history.seconds
         if recorded == Status.OUT_OF_TIME.value and "training.time_limit" not in changes:
             seconds = math.inf  # the limit may have passed after the last iteration
@@ -386,7 +387,7 @@ class Experiment(AbstractContextManager["Experiment"]):
 
     def is_evaluated(self) -> bool:
         """Return whether `evaluate_against_baselines` has run since training last wrote its metrics."""
-        return "checkpoint" in self.run.read_metrics().get("evaluation", {})
+        return "checkpoint" in read_metrics(self.run.path).get("evaluation", {})
 
     def compare(self, display: Display, **options: Any) -> ComparisonResult:
         """Call `evaluate_against_baselines` with the default heuristics, and show its progress."""

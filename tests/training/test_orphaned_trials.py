@@ -8,6 +8,7 @@ from ray import tune
 
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence import run_directory
+from camac_dra.training.persistence.run_directory import read_metrics
 from camac_dra.training.studies.benchmark import OWN, execute_run
 from camac_dra.training.studies.search import run_trial
 from camac_dra.utils.config.config_loader import as_yaml
@@ -67,7 +68,7 @@ def test_trial_resumes_from_a_checkpoint_that_the_orphan_wrote_during_the_wait(t
     assert 0 < clock.now < 1
     _, second = json.loads((orphan.run.path / "provenance.json").read_text())["sessions"]
     assert "iteration_" in second["resumed_from"]
-    assert orphan.run.read_metrics()["status"] == "complete"
+    assert read_metrics(orphan.run.path)["status"] == "complete"
 
 
 def test_trial_leaves_a_locked_run_alone(trial, config, monkeypatch):

@@ -191,13 +191,6 @@ class RunDirectory:
         """Write ``metrics.json``."""
         FileHandler.save(metrics, self.path / METRICS)
 
-    def read_metrics(self) -> dict[str, Any]:
-        """Return the content of ``metrics.json``, or an empty dict if it is missing or damaged."""
-        try:
-            return {**json.loads((self.path / METRICS).read_bytes())}
-        except OSError, ValueError, TypeError:
-            return {}
-
     def add_provenance(self, record: dict[str, Any]) -> None:
         """Append a record to ``provenance.json``, which has one record per start or resume of the run."""
         FileHandler.save({"sessions": [*read_sessions(self.path), record]}, self.path / PROVENANCE)
@@ -214,6 +207,14 @@ class RunDirectory:
             self._lock.close()
             self._lock = None
             open_runs.discard(self.path.resolve())
+
+
+def read_metrics(run_dir: Path) -> dict[str, Any]:
+    """Return the content of a run's ``metrics.json``, or an empty dict if it is missing or damaged."""
+    try:
+        return {**json.loads((run_dir / METRICS).read_bytes())}
+    except OSError, ValueError, TypeError:
+        return {}
 
 
 def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:

@@ -32,10 +32,10 @@ from camac_dra.training.initial_agents import load_initial_agents
 from camac_dra.training.persistence.inputs import check_same_inputs
 from camac_dra.training.persistence.run_directory import (
     CONFIG,
-    METRICS,
     check_same_settings,
     comparable_settings,
     lock_directory,
+    read_metrics,
 )
 from camac_dra.training.studies.tuning import open_trial, prepare_trial_process, run_tuner
 from camac_dra.training.training_loop import Status
@@ -238,9 +238,7 @@ class Search:
         error = None if key is None else outcomes[key]
         config = build_config(path / CONFIG)
         settings = {name: config.value_at(name) for name in self._space}
-        try:
-            metrics = json.loads((path / METRICS).read_text(encoding="utf-8"))
-        except FileNotFoundError, ValueError:
+        if not (metrics := read_metrics(path)):
             return Trial(path.name, None, 0, _failed(error) or "not begun", settings)
         evaluations = [evaluation for evaluation in metrics["evaluations"] if evaluation[TIME]]
         task = task_for(config, probe=False)
