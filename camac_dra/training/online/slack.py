@@ -152,9 +152,9 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
-        accepted = self._accept_or_reject(history, loss, acting_loss)
-        _copy_rows(self._candidate, self.acting, accepted)
-        return loss.numpy(), accepted.numpy()
+        accepted = self._accept_or_reject(history, loss, acting_loss).numpy()
+        assign_rows(self.acting, accepted, select_rows(self._candidate, accepted))
+        return loss.numpy(), accepted
 
     def _accept_or_reject(
         self, history: ObservationHistory, loss: torch.Tensor, acting_loss: torch.Tensor
@@ -245,9 +245,9 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
     def _reset_diverged(self) -> None:
         """Reset each candidate network whose weights are no longer finite to the network that bids."""
         parameters = list(self._candidate.parameters())
-        diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
+        diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1).numpy()
         if diverged.any():
-            _copy_rows(self.acting, self._candidate, diverged)
+            assign_rows(self._candidate, diverged, select_rows(self.acting, diverged))
             for part in parameters:
                 for name in _ADAM.moments:
                     self._adam_states[part][name][diverged] = 0.0
@@ -289,9 +289,3 @@ class OnlineLearner(AgentLearner[SlackNetwork]):
         for name, part in self._candidate.named_parameters():
             tensors |= {f"{moment}.{name}": self._adam_states[part][moment] for moment in _ADAM.moments}
         return tensors
-
-
-@torch.no_grad()
-def _copy_rows(source: SlackNetwork, target: SlackNetwork, chosen: torch.Tensor) -> None:
-    for new, old in zip(source.parameters(), target.parameters(), strict=True):
-        old[chosen] = new[chosen]
