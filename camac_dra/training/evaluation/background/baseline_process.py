@@ -38,15 +38,6 @@ _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM
 
 
 @dataclass(frozen=True)
-class _Request:
-    """The parent's only message."""
-
-    config: Config
-    jobs: list[BaselineJob]
-    log_level: int
-
-
-@dataclass(frozen=True)
 class _Delivery:
     """A job's result, with the log records and warnings that its computation produced."""
 
@@ -63,14 +54,15 @@ class BaselineProcess:
         current_job: the job that the child is working on, if any.
     """
 
-    def __init__(self, child: ChildProcess, request: _Request, problem: str | None) -> None:
+    def __init__(self, child: ChildProcess, config: Config, jobs: Sequence[BaselineJob]) -> None:
         self.pid = child.process.pid
         self.current_job: BaselineJob | None = None
         self._child = child
-        self._problem = problem
+        self._problem = problem_digest(config)
         self._deliveries: dict[BaselineJob, _Delivery] = {}
         self._warned: dict[Any, Any] = {}
         self._changed = threading.Condition()
+        request = config, list(jobs), logging.getLogger("camac_dra").getEffectiveLevel()
         self._reader = threading.Thread(target=self._exchange, args=(request,), name="baselines", daemon=True)
         self._reader.start()
 
@@ -78,9 +70,6 @@ class BaselineProcess:
     def start(cls, config: Config, jobs: Sequence[BaselineJob]) -> BaselineProcess | None:
         """Start a child that works on ``jobs``, or return None if the system cannot start a process."""
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
-        level = logging.getLogger("camac_dra").getEffectiveLevel()
-        request = _Request(config, list(jobs), level)
-        problem = problem_digest(config)
         variables = {**_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
         try:
             child = ChildProcess(serve, variables=variables, quiet=True)
@@ -89,7 +78,7 @@ class BaselineProcess:
                 "The baselines will be computed after training, as no process could start: %s", error
             )
             return None
-        return cls(child, request, problem)
+        return cls(child, config, jobs)
 
     def has_begun(self, job: BaselineJob) -> bool:
         """Return whether the child is working on a job, or has delivered it."""
@@ -124,7 +113,7 @@ class BaselineProcess:
         self._child.close()
         self._reader.join(EXIT_SECONDS)
 
-    def _exchange(self, request: _Request) -> None:
+    def _exchange(self, request: object) -> None:
         """Send the request, and record the child's progress until it exits."""
         with closing(self._child), suppress(OSError):
             self._child.send(request)
@@ -147,18 +136,18 @@ BACKGROUND: ContextVar[BaselineProcess | None] = ContextVar("baselines", default
 
 
 def serve(receive: Callable[[], Any], send: Callable[[object], None]) -> None:
-    """Receive a `_Request`, and send each job as it begins, and then its `_Delivery` or None."""
-    request: _Request = receive()
-    logging.getLogger("camac_dra").setLevel(request.log_level)
+    """Receive the work to do, and send each job as it begins, and then its `_Delivery` or None."""
+    config, jobs, log_level = receive()
+    logging.getLogger("camac_dra").setLevel(log_level)
     log = LogCollector("")
     keep_freed_memory()
     results: dict[BaselineJob, Result] = {}
-    with time_limit(request.config.training.evaluation_time_limit):
-        for job in _work_order(request.jobs, results):
-            if not is_wanted(job, request.config):
+    with time_limit(config.training.evaluation_time_limit):
+        for job in _work_order(jobs, results):
+            if not is_wanted(job, config):
                 continue
             send(job)
-            if (delivery := _attempt(job, request.config, log)) is not None:
+            if (delivery := _attempt(job, config, log)) is not None:
                 results[job] = delivery.result
             send(delivery)
 
