@@ -95,7 +95,7 @@ def test_workers_validate_as_one_process_does(actors, monkeypatch, num_workers):
     policy = load_policy("builtin:order_book")
     expected = validate(config, policy)
     monkeypatch.setattr(scheduling, "evaluate", lambda *_, **__: pytest.fail("played in the main process"))
-    monkeypatch.setattr(scheduling.AllocationTask, "score", lambda *_: pytest.fail("played undivided"))
+    monkeypatch.setattr(scheduling.AllocationTask, "plan_score", lambda *_: pytest.fail("played undivided"))
     with spreading(num_workers, lambda: actors):
         divided = validate(config, policy)
     assert divided.pop("action_mode") == expected.pop("action_mode")

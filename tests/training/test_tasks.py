@@ -103,8 +103,8 @@ class Race(Task):
     def make_env(self, num_envs, seed):
         return VectorEnvironment(self.config.environment, num_envs, seed)
 
-    def score(self, policy, num_episodes, seed):
-        return {"laps": 3.0}, 42.0
+    def plan_score(self, policy, num_episodes, seed, champion):
+        return lambda: ({"laps": 3.0}, 42.0)
 
     def compare(self, policy, heuristics, run, learning):
         return Laps()

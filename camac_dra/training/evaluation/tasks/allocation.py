@@ -94,16 +94,14 @@ class AllocationTask(Task):
         links = degrees.clip(max=problem.max_neighbors or problem.num_agents).sum()
         return {f"training/{MESSAGES_PER_DECISION}": float(links)}
 
-    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
-        """Score a policy by the `deciding_metric`."""
-        result = evaluate(policy, self.config, num_episodes, seed)
-        return result.means(), self._checkpoint_score(result)
-
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
-        """Plan `score` as one job, since the episodes run as one batch."""
-        return _plan(policy, partial(self.score, policy, num_episodes, seed))
+        """Score a policy by the `deciding_metric`, in one job, since the episodes run as one batch."""
+        return _plan(policy, lambda: self._scored(evaluate(policy, self.config, num_episodes, seed)))
+
+    def _scored(self, result: EvaluationResult) -> tuple[dict[str, float], float]:
+        return result.means(), self._checkpoint_score(result)
 
     def _checkpoint_score(self, result: EvaluationResult) -> float:
         return result.score

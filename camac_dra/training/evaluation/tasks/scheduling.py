@@ -49,12 +49,7 @@ class SchedulingTask(AllocationTask):
         count = sum(size for _, size in scenario.evaluation_batches(problem, num_episodes))
         bounds = sorted({count * worker // queue.num_workers for worker in range(queue.num_workers + 1)})
         parts = queue.submit(job, list(pairwise(bounds)))
-
-        def score() -> tuple[dict[str, float], float]:
-            result = _joined(parts())
-            return result.means(), self._checkpoint_score(result)
-
-        return score
+        return lambda: self._scored(_joined(parts()))
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the latest validation's result. On random shops, a gap refers to a lower bound."""

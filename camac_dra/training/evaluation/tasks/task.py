@@ -6,7 +6,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, replace
-from functools import partial
 from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 
 import numpy as np
@@ -84,11 +83,17 @@ class Task(ABC):
         return {}
 
     @abstractmethod
-    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
-        """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked.
+    def plan_score(
+        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
+    ) -> Planned[tuple[dict[str, float], float]]:
+        """Plan `score`, so that workers can play its episodes together with those of other policies.
 
-        Benchmarks need the `scenario_metric`, ``efficiency`` or ``return_per_agent``.
+        Benchmarks need the `scenario_metric`, ``efficiency`` or ``return_per_agent`` among the metrics.
         """
+
+    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
+        """Evaluate a policy, and return its mean metrics and the score by which checkpoints are ranked."""
+        return self.plan_score(policy, num_episodes, seed, None)()
 
     def scenario_metric(self) -> ScoreMetric | None:
         """Return the metric that ranks policies in place of ``efficiency``, if there is one."""
@@ -117,12 +122,6 @@ class Task(ABC):
         """Return a stored validation whose ``score`` is comparable with those of new ones."""
         score = self.return_score(evaluation)
         return evaluation if score is None else {**evaluation, "score": score}
-
-    def plan_score(
-        self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
-    ) -> Planned[tuple[dict[str, float], float]]:
-        """Plan `score`, so that workers can play its episodes together with those of other policies."""
-        return partial(self.score, policy, num_episodes, seed)
 
     def num_matchups(self) -> int:
         """Return how many times `plan_score` plays its episodes, at most."""

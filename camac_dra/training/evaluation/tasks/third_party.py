@@ -161,14 +161,10 @@ class ThirdPartyTask(Task):
 
         return prepared_audits(self.config)
 
-    def score(self, policy: RequestPolicy, num_episodes: int, seed: int) -> tuple[dict[str, float], float]:
-        """Score a policy by ``environment.score_metric``, or else by its `team_score`."""
-        return self.plan_score(policy, num_episodes, seed, None)()
-
     def plan_score(
         self, policy: RequestPolicy, num_episodes: int, seed: int, champion: Champion | None
     ) -> Planned[tuple[dict[str, float], float]]:
-        """Plan `score`."""
+        """Score a policy by ``environment.score_metric``, or else by its `team_score`."""
         planned = self._plan_metrics(self._trained(policy), num_episodes, seed, champion)
 
         def result() -> tuple[dict[str, float], float]:
