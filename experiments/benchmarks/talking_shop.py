@@ -1,4 +1,4 @@
-"""Measure the talking shop: Taillard's gaps with controls, lost notes and processes, and size.
+"""Measure the talking shop: Taillard's gaps with controls, other shops, lost notes and processes, and size.
 
 Run it in the project's folder with ``python experiments/benchmarks/talking_shop.py [--only PART ...]
 [--seeds S ...] [--output DIR] [--quick] [--json FILE]`` on idle cores. Finished measurements are kept in the
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from _odd_shops import ODD_SHOPS
 from _resumable import Result, Resumable, argument_parser, cost, main, target
 from _schedule_checker import checked_makespans
 from _talking_figure import draw_losses
@@ -35,7 +36,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.shop import Schedule
 
-PARTS = ("taillard", "controls", "full", "losses", "killed", "large")
+PARTS = ("taillard", "controls", "full", "odd", "losses", "killed", "large")
 CONFIG = build_config("talking_shop")
 CONTROLS = "experiments.benchmarks._talking_controls"
 NO_COMPARISON = ("--training.evaluation_time_limit", "0")
@@ -47,7 +48,8 @@ COMMANDS = {
     "frozen": ("--model.type", f"{CONTROLS}.FrozenNotes", *SHORT_TEST),
 }
 TEN_SHOPS = [name for name in BEST_KNOWN if name <= "ta10"]
-LOSSES = (0.0, 0.1, 0.3, 0.6, 1.0)
+LOSSES = (0.0, 0.1, 0.3, 1.0)
+NUM_ODD_SHOPS = 20  # of each kind
 
 
 def problem_with(**options: Any) -> EnvironmentConfig:
@@ -80,11 +82,11 @@ class Benchmark(Resumable):
             return with_starting_weights(agents)
         return WithoutMessages.of(agents) if name == "no_messages" else agents
 
-    def checked(self, label: str, schedules: Sequence[Schedule]) -> Result:
-        """Return the makespans of schedules for Taillard's shops, from the file that the checker passes."""
+    def checked(self, label: str, schedules: Sequence[Schedule], orders: Path = TAILLARD) -> Result:
+        """Return the makespans of schedules for ``orders``, once the checker has passed them."""
         file = self.output / "schedules" / f"{label}.csv"
         write_schedules(file, {label: schedules}, gantt_chart({label: schedules[0]}))
-        return {"makespans": checked_makespans(TAILLARD, file)[label]}
+        return {"makespans": checked_makespans(orders, file)[label]}
 
     def played(self, name: str) -> np.ndarray:
         """Return the gaps (seeds, shops) of a `policy` on Taillard's shops."""
@@ -107,29 +109,50 @@ class Benchmark(Resumable):
         return min(by_rule.items(), key=lambda item: item[1])
 
     def taillard(self) -> Iterator[str]:
-        """Run ``make train CONFIG=talking_shop``, and compare with the baselines, by size of shop."""
+        """Run ``make train``, and compare with the baselines, by size of shop."""
         costs = [self.run("default", seed)[1] for seed in self.seeds]
         yield from (f"seed {seed}: {cost(each)}" for seed, each in zip(self.seeds, costs, strict=True))
         yield from map(self._row, ("untrained", *RULES, "no_messages", "default", "tabu"))
-        yield target("the mean gap", self.played("default").mean(), 9.5)
-        yield target("seconds", max(each["s"] for each in costs), 480)
+        yield target("the mean gap", self.played("default").mean(), 6.0)
+        yield target("the worst seed's gap", self.played("default").mean(axis=1).max(), 6.4)
+        yield target("seconds", max(each["s"] for each in costs), 300)
         yield target("MB", max(each["MB"] for each in costs), 3000)
 
     def controls(self) -> Iterator[str]:
         """Train equally long without notes, and with notes that are not learned."""
         yield from map(self._row, ("silent", "frozen"))
-        worst, best_silent = (
-            self.played("default").mean(axis=1).max(),
-            self.played("silent").mean(axis=1).min(),
+        learned, frozen = (self.played(name).mean(axis=1) for name in ("default", "frozen"))
+        yield target(
+            "the worst seed's gap minus the best with frozen notes", learned.max() - frozen.min(), 0.0
         )
-        yield target("the worst seed's gap minus the best silent one's", worst - best_silent, -4.0)
 
     def full(self) -> Iterator[str]:
         """Train and test ``--size full``."""
         yield from (f"seed {seed}: {cost(self.run('full', seed)[1])}" for seed in self.seeds)
         yield self._row("full")
-        yield target("the mean gap", self.played("full").mean(), 8.0)
+        yield target("the mean gap", self.played("full").mean(), 5.0)
         yield target("CPU s", max(self.run("full", seed)[1]["CPU s"] for seed in self.seeds), 1800)
+
+    def _makespans_in(self, orders: Path, name: str, seed: int | None) -> np.ndarray:
+        """Return the makespans of a `policy` in the shops of a table."""
+        label = f"{orders.stem}_{name}_{seed}"
+
+        def play() -> Result:
+            result = evaluate(self.policy(name, seed), problem_with(orders=str(orders)), NUM_ODD_SHOPS, 0)
+            return self.checked(label, result.schedules, orders)
+
+        return np.array(list(self.stored(label, play)["makespans"].values()))
+
+    def odd(self) -> Iterator[str]:
+        """Compare with the best rule for each kind of shop, in kinds that do not occur in training."""
+        for kind, shops in ODD_SHOPS.items():
+            orders = shops.write(self.output / f"{kind}.csv", 2 if self.quick else NUM_ODD_SHOPS)
+            by_rule = {rule: self._makespans_in(orders, rule, None) for rule in RULES}
+            rule = min(by_rule, key=lambda name: by_rule[name].mean())
+            agents = np.array([self._makespans_in(orders, "default", seed) for seed in self.seeds])
+            by_seed = 100.0 * (agents / by_rule[rule] - 1.0).mean(axis=1)
+            yield f"{kind}: {interval(by_seed)} % against {rule} {by_seed.round(2)}"
+            yield target("the worst seed's change", by_seed.max(), 0.0)
 
     def _deployment(self, seed: int, problem: EnvironmentConfig, options: Options) -> Deployment:
         plant = SimulatedPlant(fit_to_data(problem), 0)
@@ -174,8 +197,10 @@ class Benchmark(Resumable):
         curve = {share: each.mean(axis=1) for share, each in by_share.items()}
         is_same = np.array_equal(by_share[0.0], self.played("default")[:, :count])
         yield "without losses, the makespans are those of evaluate" if is_same else "MISSED: other makespans"
-        yield target("points lost with a tenth of the messages", (curve[0.1] - curve[0.0]).mean(), 1.5)
+        yield target("points lost with a tenth of the messages", (curve[0.1] - curve[0.0]).mean(), 1.0)
         lines = {"best rule": self._best_rule(count)[1], "silent": self.played("silent")[:, :count].mean()}
+        if 1.0 in curve:
+            yield target("the worst seed's gap with all lost", curve[1.0].max(), lines["best rule"])
         draw_losses(self.output / "talking_shop.png", curve, lines["best rule"], lines["silent"])
         yield f"on the same shops: {json.dumps(lines)}"
 
