@@ -21,7 +21,7 @@ model:
   type: timelines
   hidden_sizes: [48, 64, 32]
   activation: relu
-  learning_rate: 0.007
+  learning_rate: 0.008
   gamma: 1.0
 
 training:
@@ -30,11 +30,11 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 33280
+  num_episodes: 25600
   total_envs: 256
-  update_share: 0.4
+  update_share: 0.6
   message_dropout: 0.2
-  batch_size: 3072
+  batch_size: 1536
   num_epochs: 1
   entropy_coeff: 0.1
   evaluation_interval: null  # keeps the last weights: small shops would select some that fail in large ones
@@ -47,5 +47,8 @@ coordination:
 
 sizes:
   full:
+    model: {learning_rate: 0.006}
     training:
-      num_episodes: 153600
+      num_episodes: 115200
+      batch_size: 2048
+      entropy_coeff: 0.12

@@ -43,7 +43,7 @@ NO_COMPARISON = ("--training.evaluation_time_limit", "0")
 SHORT_TEST = (*NO_COMPARISON, "--training.evaluation_episodes", "2")  # the benchmark plays all shops itself
 COMMANDS = {
     "default": ("--deploy",),
-    "full": ("--size", "full", *NO_COMPARISON),
+    "full": ("--size", "full", *SHORT_TEST),
     "silent": ("--model.type", f"{CONTROLS}.Silent", *SHORT_TEST),
     "frozen": ("--model.type", f"{CONTROLS}.FrozenNotes", *SHORT_TEST),
 }
@@ -69,7 +69,7 @@ class Benchmark(Resumable):
     def run(self, name: str, seed: int) -> tuple[Path, Result]:
         """Return the folder and the cost of one of the `COMMANDS`."""
         words = COMMANDS[name]
-        if self.quick and name in ("silent", "frozen"):
+        if self.quick and name != "default":
             words = words[:-2]  # a quick run sets the episodes too
         return self.train(name, seed, "--config", "talking_shop", *words)
 
