@@ -171,11 +171,11 @@ class BoardDecider:
     sums_messages = True
 
     @torch.no_grad()
-    def prepare(self, observations: np.ndarray) -> Prepared:
+    def prepare(self, observations: np.ndarray | PackedRows) -> Prepared:
         """Return the boards (S, 1, M, C + 1) that the notes of observations (S, n, L, X) add up to."""
-        num_steps, num_agents = observations.shape[:2]
-        rows, sizes = PackedRows.of(observations)
-        agent = np.arange(sizes.size).repeat(sizes.ravel())
+        packed = observations if isinstance(observations, PackedRows) else PackedRows.of(observations)
+        num_steps, num_agents = packed.sizes.shape
+        rows, agent = packed.rows, packed.owners()
         boards = self._in_float64(post_notes, rows.astype(np.float64), agent // num_agents, num_steps)
         is_bidder = np.zeros(num_steps * num_agents, bool)
         is_bidder[agent[rows[:, AT_STAKE] > 0.0]] = True
@@ -200,22 +200,30 @@ class BoardDecider:
     def _weights(self) -> dict[str, torch.Tensor]:
         """The model's weights in float64, named as in a `_Call`. A tied one is listed for each layer."""
         with _SWAP_LOCK:
-            return {
-                name: value.double()
-                for path, layer in self.model.named_modules(prefix="model")
-                for name, value in chain(
-                    layer.named_parameters(path, False), layer.named_buffers(path, False)
-                )
-                if value.is_floating_point()
-            }
+            layers = self.model.named_modules(prefix="model")
+            own = (chain(m.named_parameters(path, False), m.named_buffers(path, False)) for path, m in layers)
+            return {name: value.double() for name, value in chain(*own) if value.is_floating_point()}
 
     def _in_float64(self, function: Callable[..., torch.Tensor], *arguments: Any) -> np.ndarray:
         """Return ``function(model, *arguments)`` for arrays, with the model's weights in float64."""
-        weights = self._weights
-        tensors = tuple(torch.as_tensor(each, device=device_of(self.model)) for each in arguments)
+        weights, device = self._weights, device_of(self.model)
+        tensors = tuple(torch.as_tensor(each, device=device) for each in arguments)
         with _SWAP_LOCK:
             result = functional_call(_Call(self.model, function), weights, tensors, tie_weights=False)
         return result.cpu().numpy()
+
+
+def decide_alone(decider: BoardDecider, packed: PackedRows) -> np.ndarray:
+    """Return the scores (S, n, 1) of agents that hear nobody; 0 without a bid."""
+    owners = packed.owners()
+    bidders = owners[packed.rows[:, AT_STAKE] > 0.0]
+    scores = np.zeros(packed.sizes.size)
+    if len(bidders):  # each has a step of its own
+        alone = PackedRows(packed.rows[np.isin(owners, bidders)], packed.sizes.take(bidders)[:, None])
+        prepared = decider.prepare(alone)
+        assert prepared.message is not None
+        scores[bidders] = decider.act(prepared, Heard(prepared.message, share=0.0)).ravel()
+    return scores.reshape(*packed.sizes.shape, 1)
 
 
 class _Call(nn.Module):

@@ -157,7 +157,7 @@ def _masks_keyword(prepared: Prepared) -> dict[str, np.ndarray]:
     return {} if prepared.masks is None else {"masks": prepared.masks}
 
 
-def decide_together(decider: Decider, observations: np.ndarray) -> np.ndarray:
+def decide_together(decider: Decider, observations: Any) -> np.ndarray:
     """Return the decision of agents that address everyone, and hear only each other."""
     prepared = decider.prepare(observations)
     assert prepared.message is not None

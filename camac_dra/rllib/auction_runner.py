@@ -21,7 +21,11 @@ from ray.rllib.utils.metrics import (
 
 from camac_dra.environment.allocation.serving import requesters
 from camac_dra.environment.observations.board_rows import PackedRows
-from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions, can_list_bids
+from camac_dra.environment.scenarios.job_shop.listed_auctions import (
+    ListedAuctions,
+    can_list_bids,
+    observes_routes,
+)
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.boards import board_model_of
 from camac_dra.rllib.auction_episodes import (
@@ -179,12 +183,14 @@ class AuctionEnvRunner(ArrayEnvRunner):
         """Like `_play_padded`, for a shop that `can_list_bids`."""
         steps, rewards = [], []
         auctions = ListedAuctions(core)
+        observe = (
+            auctions.packed_rows if self._has_boards and observes_routes(core) else auctions.observations
+        )
         one_hot = np.eye(core.num_resources, dtype=bool)
         while not auctions.is_over:
             env_index, agent, resource = auctions.bids
             auction = auctions.time * self.num_envs + env_index
-            observations = (self._has_boards and auctions.packed_rows()) or auctions.observations()
-            decision = self._decide(observations, env_index, agent, explore)
+            decision = self._decide(observe(), env_index, agent, explore)
             with self.env.noting_failure():
                 won = auctions.step(decision.amount)
             steps.append(decision.record(auction, one_hot.take(resource, axis=0), won))

@@ -30,12 +30,9 @@ class StepRows:
 
 def check_rows(packed: PackedRows, env: np.ndarray, agent: np.ndarray) -> None:
     """Raise `ConfigurationError` unless the rows have the layout of `board_rows`, with these bidders (Q,)."""
-    owner = np.arange(packed.sizes.size).repeat(packed.sizes.ravel())
+    at_stake = packed.owners()[packed.rows[:, AT_STAKE] != 0.0]
     bidders = env * packed.sizes.shape[1] + agent
-    if (
-        not np.array_equal(owner[packed.rows[:, AT_STAKE] != 0.0], bidders)
-        or (packed.rows[:, BOARD] < 0).any()
-    ):
+    if not np.array_equal(at_stake, bidders) or (packed.rows[:, BOARD] < 0.0).any():
         raise ConfigurationError(
             "model.type: a network with boards needs observations whose rows name their board and mark each "
             "bidder's row at stake, such as those of --config talking_shop"

@@ -4,6 +4,7 @@ An observation (L, F + 3) has a row for each of an agent's tasks, such as an ord
 are followed by the three columns below. Rows of zeros are padding.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -27,3 +28,17 @@ class PackedRows(NamedTuple):
         is_valid = observations[..., VALID] > 0.0
         rows = observations.reshape(-1, observations.shape[-1])
         return cls(rows.take(np.flatnonzero(is_valid), axis=0), np.count_nonzero(is_valid, axis=2))
+
+    @classmethod
+    def joined(cls, parts: Sequence[PackedRows]) -> PackedRows:
+        """Concatenate the environments. Those with fewer agents get more, which have no rows."""
+        sizes = np.zeros((sum(len(part.sizes) for part in parts), max(p.sizes.shape[1] for p in parts)), int)
+        start = 0
+        for _, own in parts:
+            sizes[start : start + len(own), : own.shape[1]] = own
+            start += len(own)
+        return cls(np.concatenate([part.rows for part in parts]), sizes)
+
+    def owners(self) -> np.ndarray:
+        """Return each row's agent (P,), as an index among all B * N."""
+        return np.arange(self.sizes.size).repeat(self.sizes.ravel())

@@ -197,9 +197,8 @@ def evaluate(
     is_observed = watch is not None or getattr(policy, "reads_observations", True)
     make_env = VectorEnvironment if is_observed else UnobservedEnvironment
     batches = _batches(section, num_episodes, part)
-    episodes: list[dict[str, float]] = []
-    schedules: list[Schedule] = []
-    for position, (index, problem, played) in enumerate(batches):
+
+    def begin(index: int, problem: EnvironmentConfig, played: range) -> VectorEnvironment:
         env = make_env(problem, len(played), agreement=agreement, autoreset=False)
         env.whole_episodes = True
         if played.start:
@@ -210,11 +209,21 @@ def evaluate(
         if _is_trained(policy):
             policy.seed(seed)
         policy.begin(env)
+        return env
+
+    episodes: list[dict[str, float]] = []
+    schedules: list[Schedule] = []
+    envs = itertools.starmap(begin, batches)
+    num_played = 0
+    for env in envs:
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
-        for share in _play(policy, env, _stepper(policy, env, watch, bookkeeper)):
-            advance_stage((position + share) / len(batches))
-        episodes += env.measures()
-        schedules += env.schedules
+        group, step = _stepper(policy, env, envs, watch, bookkeeper)
+        for share in _play(policy, max(group, key=lambda each: each.episode_length), step):
+            advance_stage((num_played + share * len(group)) / len(batches))
+        num_played += len(group)
+        for each in group:
+            episodes += each.measures()
+            schedules += each.schedules
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
     _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
     return EvaluationResult(
@@ -292,16 +301,32 @@ def is_plain_bidder(policy: RequestPolicy) -> TypeGuard[JointPolicy]:
 
 
 def _stepper(
-    policy: RequestPolicy, env: VectorEnvironment, watch: StepCallback | None, bookkeeper: Bookkeeper | None
-) -> Callable[[], bool]:
-    """Return a function that takes one step, and returns whether the episodes have ended."""
+    policy: RequestPolicy,
+    env: VectorEnvironment,
+    later_envs: Iterator[VectorEnvironment],
+    watch: StepCallback | None,
+    bookkeeper: Bookkeeper | None,
+) -> tuple[list[VectorEnvironment], Callable[[], bool]]:
+    """Return the environments to play next, and a function that steps them and returns whether they ended.
+
+    That is ``env`` alone, except that talking agents take some of the ``later_envs`` along.
+    """
     takes_bids = env.dynamics.makes_schedules and env.config.action_type == "priority"
     if watch is None and takes_bids and is_plain_bidder(policy):
         from camac_dra.environment.scenarios.job_shop import listed_auctions  # loads pandas
+        from camac_dra.training.evaluation.lockstep import MAX_BATCHES, Lockstep
 
         if listed_auctions.can_list_bids(env):
+            if policy.has_boards and listed_auctions.observes_routes(env):
+                group = [env, *itertools.islice(later_envs, MAX_BATCHES - 1)]
+                return group, Lockstep(policy, group).step
             auctions = listed_auctions.ListedAuctions(env)
-            return lambda: auctions.step_actions(policy.actions_in(env))
+
+            def step_listed() -> bool:
+                env.observations = auctions.observations()
+                return auctions.step_actions(policy.actions_in(env))
+
+            return [env], step_listed
 
     def step() -> bool:
         before = env.state
@@ -312,7 +337,7 @@ def _stepper(
             bookkeeper.add(before.price, result.info)
         return bool(result.episodes)
 
-    return step
+    return [env], step
 
 
 def _play(policy: RequestPolicy, env: VectorEnvironment, step: Callable[[], bool]) -> Iterator[float]:

@@ -3,9 +3,9 @@
 import numpy as np
 import torch
 
-from camac_dra.environment.observations.board_rows import AT_STAKE
+from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.deciding import Heard
+from camac_dra.models.boards import BoardDecider, decide_alone
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
 
 
@@ -32,7 +32,8 @@ class WithoutMessages(JointPolicy):
 
     def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
         if self.has_boards:
-            return torch.from_numpy(self._lone_scores(observations.cpu().numpy()))
+            packed = PackedRows.of(observations.cpu().numpy())
+            return torch.from_numpy(decide_alone(BoardDecider(self.actors[0].torso.model), packed))
         alone = super()._head_inputs
         if self.audience != "everyone":
             own_rows = torch.zeros_like(observations)
@@ -40,13 +41,3 @@ class WithoutMessages(JointPolicy):
             return alone(own_rows, agents)
         agents = np.arange(observations.shape[1]) if agents is None else agents
         return torch.cat([alone(observations[:, [i]], agents[[i]]) for i in range(len(agents))], dim=1)
-
-    def _lone_scores(self, observations: np.ndarray) -> np.ndarray:
-        """Return the scores (B, n, 1) of bidders that are each alone in an environment."""
-        is_bidder = observations[..., AT_STAKE].any(axis=2)
-        scores = np.zeros((*is_bidder.shape, 1))
-        if is_bidder.any():
-            decider = self.actors[0].make_decider()
-            prepared = decider.prepare(observations[is_bidder][:, None])
-            scores[is_bidder] = decider.act(prepared, Heard(prepared.message, share=0.0))[:, 0]
-        return scores

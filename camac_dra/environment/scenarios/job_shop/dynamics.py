@@ -14,14 +14,14 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Outcome, World
 from camac_dra.environment.dynamics_api import Records
-from camac_dra.environment.observations.board_rows import OWN_ROUTE, PackedRows
+from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.scenarios.dispatching import FULL_GRANT, FirstInFirstOut, MostWork, ShortestTime
 from camac_dra.environment.scenarios.job_shop.auctions import open_shops, run_in_place, view_of
 from camac_dra.environment.scenarios.job_shop.baselines import FlowDueDate, TabuPlanner
 from camac_dra.environment.scenarios.job_shop.events import copied
 from camac_dra.environment.scenarios.job_shop.features import FEATURES, describe_bidders
 from camac_dra.environment.scenarios.job_shop.instances import Settings, machine_names
-from camac_dra.environment.scenarios.job_shop.own_route import NUM_ROUTE_COLUMNS, describe_routes, pack_routes
+from camac_dra.environment.scenarios.job_shop.own_route import NUM_ROUTE_COLUMNS, describe_routes
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.state import EnvironmentState
@@ -114,10 +114,6 @@ class JobShop(BiddingShop):
         if self.num_choices is None:
             return describe_bidders(shops, bidding)
         return describe_routes(shops, bidding, self.num_choices)
-
-    def packed_rows(self, state: EnvironmentState) -> PackedRows | None:
-        """Return the routes without padding, if the orders observe those."""
-        return None if self.num_choices is None else pack_routes(view_of(state.world), state.world["bidding"])
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
         """Return the result of `award_machines` on a copy, and its `final_outcome`."""

@@ -11,7 +11,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from camac_dra.environment.observations.board_rows import PackedRows
+from camac_dra.environment.observations.board_rows import OWN_ROUTE, PackedRows
+from camac_dra.environment.scenarios.job_shop.auctions import view_of
+from camac_dra.environment.scenarios.job_shop.own_route import pack_routes
 from camac_dra.environment.scenarios.job_shop.scenario import BiddingShop, BidList, is_unmodified_shop
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment, end_episodes, has_plain_rewards
@@ -32,6 +34,11 @@ def can_list_bids(env: VectorEnvironment) -> bool:
         and env.agreement is None
         and not any(map(is_customised, (env, env.dynamics, env.rewarder)))
     )
+
+
+def observes_routes(env: VectorEnvironment) -> bool:
+    """Return whether the orders of a built-in shop observe only their own routes."""
+    return getattr(env.dynamics.settings, "observation", None) == OWN_ROUTE
 
 
 class ListedAuctions:
@@ -64,9 +71,9 @@ class ListedAuctions:
         assert features is not None
         return features
 
-    def packed_rows(self) -> PackedRows | None:
-        """Return the `BiddingShop.packed_rows` of the current step."""
-        return self._shop.packed_rows(self._env.state)
+    def packed_rows(self) -> PackedRows:
+        """Return the `observations` without padding, in a shop that `observes_routes`."""
+        return pack_routes(view_of(self._world), self._world["bidding"])
 
     def step(self, amounts: np.ndarray) -> np.ndarray:
         """Award the machines by the bids' ``amounts`` (Q,), as ``highest_bid`` does. Return the win mask."""
@@ -83,14 +90,13 @@ class ListedAuctions:
     def step_actions(self, actions: np.ndarray) -> bool:
         """Take everyone's ``actions`` (B, N, 1), all above 0, and return whether the episodes have ended.
 
-        This keeps the environment's time and observations up to date, for a policy that reads them there.
+        This keeps the environment's time up to date.
         """
         self.step(actions[self.bids.env, self.bids.agent, 0])
         if self.is_over:
             self.results()
         else:
             self._env.state.time = self.time
-            self._env.observations = self.observations()
         return self.is_over
 
     def results(self) -> Iterator[StepResult]:

@@ -11,11 +11,9 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
-from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.environment.scenarios.job_shop import events
 from camac_dra.environment.scenarios.job_shop.instances import batches_of
 from camac_dra.environment.score_metric import GAP, ScoreMetric
-from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.customisation import is_customised
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.constraints import ConstraintsConfig
@@ -137,10 +135,6 @@ class BiddingShop(ShopScenario):
 
     def tie_order(self, world: World) -> np.ndarray | None:
         """Return the `Offer.order`. By default, the first agent wins a tie."""
-        return None
-
-    def packed_rows(self, state: EnvironmentState) -> PackedRows | None:
-        """Return the `features` without padding, or None unless they have the layout of `board_rows`."""
         return None
 
     def offer(self, world: World, draw: None) -> Offer:

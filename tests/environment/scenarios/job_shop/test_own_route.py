@@ -7,6 +7,7 @@ import pytest
 
 from camac_dra.environment.observations.board_rows import AT_STAKE, BOARD, VALID, PackedRows
 from camac_dra.environment.scenarios.job_shop.events import expected_time
+from camac_dra.environment.scenarios.job_shop.listed_auctions import ListedAuctions
 from camac_dra.environment.scenarios.job_shop.own_route import ROUTE_FEATURES
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
@@ -95,4 +96,4 @@ def test_packed_rows_are_the_observations_without_padding(seed, tmp_path):
     config = talking_config(orders=str(awkward_orders(tmp_path / "orders.csv", seed)), sigma=0.3)
     for steps in (0, 2, 7, 15):
         env = after_steps(config, steps, num_envs=4)
-        np.testing.assert_equal(env.dynamics.packed_rows(env.state), PackedRows.of(env.observations))
+        np.testing.assert_equal(ListedAuctions(env).packed_rows(), PackedRows.of(env.observations))
