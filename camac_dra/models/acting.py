@@ -14,7 +14,7 @@ from camac_dra.environment.foreign.hearing import Hearing
 from camac_dra.environment.foreign.masks import MASK
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
-from camac_dra.models.boards import board_model_of
+from camac_dra.models.boards import BoardDecider, board_model_of
 from camac_dra.models.deciding import (
     Audience,
     Decider,
@@ -117,6 +117,11 @@ class JointPolicy:
     def has_boards(self) -> bool:
         """Whether the agents talk through the boards of a `BoardModel`."""
         return board_model_of(self.actors[0]) is not None
+
+    def board_decider(self) -> BoardDecider | None:
+        """Return the decider of agents that all share one network, if it is an unchanged `BoardDecider`."""
+        decider = self.actors[0].make_decider() if len(self.actors) == 1 and self.has_boards else None
+        return decider if type(decider) is BoardDecider else None
 
     @torch.no_grad()
     def decider(self, agents: np.ndarray | None = None) -> Decider:

@@ -22,7 +22,7 @@ from camac_dra.rllib.episodes import LOWER_BIDS, WEIGHTS, LacksEpisodeData, RowC
 
 SCORES = "scores"  # column: the network's output at sampling time
 NUM_BIDS = "num_bids_sampled"  # metric of an env runner: the agent steps that were really made
-_STEP = "auction"  # column: `Bids.auction`
+_STEP = "step"  # column until `sample_steps`: `Bids.auction`
 _MIN_SPREAD = 0.02  # of the mean over the problems; keeps rounding errors and trifles small
 _MIN_ADVANTAGE, _MIN_SURPRISE = 0.2, 0.02  # give every step a chance in `sample_steps`, and bound its weight
 
@@ -119,18 +119,20 @@ def conflict_columns(
 def sample_steps(
     columns: dict[str, np.ndarray], share: float, rng: np.random.Generator
 ) -> dict[str, np.ndarray]:
-    """Return the `conflict_columns` of about a ``share`` of the steps, weighted to keep the gradient's mean.
+    """Return the `conflict_columns` of a random part of the steps, weighted to keep the expected gradient.
 
     A foregone win has almost no gradient. So a step's chance grows with its winners' surprise, and with the
-    size of its advantage.
+    size of its advantage. The chances average ``share`` before they are cut off at 1, so fewer are kept.
     """
+    columns = dict(columns)
+    steps = columns.pop(_STEP)
     if share == 1.0 or not len(columns[SCORES]):
         return columns
     auction = Auction(
         Auction.inputs(torch.from_numpy(columns[SCORES]), torch.from_numpy(columns[LOWER_BIDS]))
     )
     misses = (1.0 - auction.logp(torch.empty(0)).exp().numpy()) * columns[Columns.LOSS_MASK]
-    _, first, step = np.unique(columns[_STEP], return_index=True, return_inverse=True)
+    _, first, step = np.unique(steps, return_index=True, return_inverse=True)
     advantages = columns[Columns.ADVANTAGES][first]
     sizes = np.abs(advantages) / (advantages.std() or 1.0) + _MIN_ADVANTAGE
     surprise = np.sqrt(np.bincount(step, misses**2)) * sizes + _MIN_SURPRISE

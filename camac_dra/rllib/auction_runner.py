@@ -262,7 +262,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
         self.metrics.log_value(EPISODE_RETURN_MIN, returns.min(), reduce="min", window=1)
         self.metrics.log_value(EPISODE_RETURN_MAX, returns.max(), reduce="max", window=1)
 
-    @torch.inference_mode()
+    @torch.no_grad()
     def _scores(self, module: BidderModule, observations: np.ndarray, rows: np.ndarray | None) -> np.ndarray:
         if not len(observations):
             return np.zeros(0, np.float32)

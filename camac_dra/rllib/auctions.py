@@ -58,7 +58,6 @@ class PPOAuctions(PPOArrays):
         self.sample_timeout_s = MAX_SECONDS
         self.rollouts_per_problem = self.num_envs_per_env_runner = ROLLOUTS_PER_PROBLEM
         self.scale_by_problem = False
-        self.update_share, self.message_dropout = 1.0, 0.0
         self.use_critic = False
 
     def training(self, **kwargs: Any) -> Self:

@@ -124,7 +124,7 @@ def test_sampled_steps_keep_the_mean_gradient_and_prefer_surprising_winners():
     assert miss(kept).mean() > 2.0 * miss(columns).mean()
     assert (kept[WEIGHTS][::2] * miss(kept)).mean() == pytest.approx(miss(columns).mean(), rel=0.03)
     assert kept[WEIGHTS].mean() == pytest.approx(1.0, abs=0.08)
-    assert sample_steps(columns, 1.0, rng) is columns
+    assert sample_steps(columns, 1.0, rng)[SCORES] is columns[SCORES]
 
 
 def test_the_baseline_is_the_mean_of_the_rollouts_of_one_problem():

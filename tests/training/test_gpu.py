@@ -88,7 +88,7 @@ def config_of(name: str, folder: Path) -> Config:
 
 
 def test_gpu_test_configurations_cover_every_model_type(tmp_path: Path) -> None:
-    only_rllib = {"boards"}  # see ``tests/rllib/test_gpu.py``
+    only_rllib = {"boards", "timelines"}  # see ``tests/rllib/test_gpu.py``
     assert {config_of(name, tmp_path).model.type for name in RUNS} >= set(KNOWN_MODELS) - only_rllib
 
 

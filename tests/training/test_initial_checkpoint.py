@@ -246,7 +246,7 @@ def test_agents_that_do_not_fit_are_refused_with_both_shapes(options, settings, 
 
 
 def test_a_setting_that_changes_the_outputs_but_no_shape_is_refused():
-    config = build_config("talking_shop", {"training.initial_checkpoint": "source"})
+    config = build_config("talking_shop", {"training.initial_checkpoint": "source", "model.type": "boards"})
     trained = config.with_value("model.max_mean_notes", 28)
     team = PolicyMapping.of(VectorEnvironment(build_config("test").environment))
     write_checkpoint("source", Checkpoint({}, {}, {}, as_yaml(trained), {}, team, 1, 1))

@@ -218,7 +218,7 @@ def evaluate(
     for env in envs:
         bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
         group, step = _stepper(policy, env, envs, watch, bookkeeper)
-        for share in _play(policy, max(group, key=lambda each: each.episode_length), step):
+        for share in _play(policy, group, step):
             advance_stage((num_played + share * len(group)) / len(batches))
         num_played += len(group)
         for each in group:
@@ -235,7 +235,7 @@ def evaluate(
         figures=tuple(env.dynamics.figures(env.state.world)),
         description=getattr(policy, "description", ""),
         score_metric=_checked_score_metric(section, measures),
-        **_communication_stats(policy, env),
+        **_communication_stats(policy, group[-1]),
     )
 
 
@@ -317,9 +317,9 @@ def _stepper(
         from camac_dra.training.evaluation.lockstep import MAX_BATCHES, Lockstep
 
         if listed_auctions.can_list_bids(env):
-            if policy.has_boards and listed_auctions.observes_routes(env):
+            if (decider := policy.board_decider()) and listed_auctions.observes_routes(env):
                 group = [env, *itertools.islice(later_envs, MAX_BATCHES - 1)]
-                return group, Lockstep(policy, group).step
+                return group, Lockstep(policy, decider, group).step
             auctions = listed_auctions.ListedAuctions(env)
 
             def step_listed() -> bool:
@@ -340,19 +340,20 @@ def _stepper(
     return [env], step
 
 
-def _play(policy: RequestPolicy, env: VectorEnvironment, step: Callable[[], bool]) -> Iterator[float]:
+def _play(policy: RequestPolicy, envs: list[VectorEnvironment], step: Callable[[], bool]) -> Iterator[float]:
     """Play the running episodes to their end, and yield the finished share from time to time."""
-    stride = math.ceil(env.episode_length / _PACED_PARTS)
-    pace = StepBudget(math.ceil(env.episode_length / stride))
+    length = max(env.episode_length for env in envs)
+    stride = math.ceil(length / _PACED_PARTS)
+    pace = StepBudget(math.ceil(length / stride))
     for milestone in itertools.count(stride, stride):
         with pace.step() if getattr(policy, "has_even_steps", True) else nullcontext():
-            while env.elapsed < milestone:
+            while (elapsed := max(env.elapsed for env in envs)) < milestone:
                 is_over = step()
-                release_freed_memory(env.state.time)
+                release_freed_memory(max(env.state.time for env in envs))
                 check_time_left()
                 if is_over:
                     return
-        yield env.elapsed / env.episode_length
+        yield elapsed / length
 
 
 def reference_points(

@@ -23,10 +23,10 @@ MAX_BATCHES = 8  # bounds the memory
 class Lockstep:
     """The episodes that some environments have just begun. Each `can_list_bids` and `observes_routes`."""
 
-    def __init__(self, policy: JointPolicy, envs: Sequence[VectorEnvironment]) -> None:
-        """Let the agents of ``policy``, which `has_boards`, bid in ``envs``."""
+    def __init__(self, policy: JointPolicy, decider: BoardDecider, envs: Sequence[VectorEnvironment]) -> None:
+        """Let the agents of ``policy`` bid in ``envs``, by their `JointPolicy.board_decider`."""
         self._policy = policy
-        self._decider = BoardDecider(policy.actors[0].torso.model)
+        self._decider = decider
         self._decide = decide_alone if isinstance(policy, WithoutMessages) else decide_together
         self._running = [ListedAuctions(env) for env in envs]
 

@@ -5,7 +5,7 @@ import torch
 
 from camac_dra.environment.observations.board_rows import PackedRows
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.boards import BoardDecider, decide_alone
+from camac_dra.models.boards import decide_alone
 from camac_dra.training.evaluation.verdict import NO_MESSAGES
 
 
@@ -31,9 +31,8 @@ class WithoutMessages(JointPolicy):
         return cls(policy.actors, policy.team, policy.config, policy.action_mode)
 
     def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
-        if self.has_boards:
-            packed = PackedRows.of(observations.cpu().numpy())
-            return torch.from_numpy(decide_alone(BoardDecider(self.actors[0].torso.model), packed))
+        if decider := self.board_decider():
+            return torch.from_numpy(decide_alone(decider, PackedRows.of(observations.cpu().numpy())))
         alone = super()._head_inputs
         if self.audience != "everyone":
             own_rows = torch.zeros_like(observations)

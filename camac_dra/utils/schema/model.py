@@ -36,7 +36,9 @@ NETWORKS = {  # trained by PPO; to add one, write its module and list it here
 KNOWN_MODELS = ChainMap(NETWORKS, {name: spec.learner for name, spec in ALGORITHM_SPECS.items()})
 ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
 # The observations that networks require
-_OBSERVATION_TYPES = {name: "graph" if name in ENTITY_MODELS else "field" for name in NETWORKS}
+_OBSERVATION_TYPES = dict.fromkeys(ENTITY_MODELS, "graph") | dict.fromkeys(
+    ("choice", "boards", "timelines"), "field"
+)
 
 Share = Annotated[float, Field(gt=0, le=1)]
 

@@ -113,8 +113,8 @@ class TrainingConfig(Section):
     )
     update_share: Annotated[float, Field(gt=0, le=1)] = setting(
         1.0,
-        "Learn from about this share of the sampled steps. Those with surprising winners are preferred, and "
-        "weighted so that the gradient keeps its mean.",
+        "Learn from at most about this share of the sampled steps; with 1, from all. Those with surprising "
+        "winners are preferred, and weighted so that the expected gradient keeps its direction.",
         If.AUCTIONS,
         resumable=True,
     )
