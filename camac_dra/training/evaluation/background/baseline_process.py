@@ -5,8 +5,6 @@ baseline is raised in the parent, with its traceback. The child loads torch only
 """
 
 import logging
-import os
-import sys
 import threading
 import warnings
 from collections.abc import Callable, Iterator, Sequence
@@ -23,6 +21,7 @@ from camac_dra.training.evaluation.background.baseline_jobs import (
     is_wanted,
     run_job,
 )
+from camac_dra.training.evaluation.background.spare_process import start_child
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, best_simple_rule, summarise
 from camac_dra.training.evaluation.ledger import strongest
 from camac_dra.utils.child_process import EXIT_SECONDS, ChildProcess
@@ -34,7 +33,6 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 _log = logging.getLogger(__name__)
 _POLL_SECONDS = 0.1  # on Windows, Ctrl-C does not interrupt a wait
-_ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
 
 
 @dataclass(frozen=True)
@@ -70,9 +68,8 @@ class BaselineProcess:
     def start(cls, config: Config, jobs: Sequence[BaselineJob]) -> BaselineProcess | None:
         """Start a child that works on ``jobs``, or return None if the system cannot start a process."""
         config = config.model_copy(update={"model": ModelConfig()})  # a custom model may not be importable
-        variables = {**_ONE_THREAD, "PYTHONPATH": os.pathsep.join(map(str, sys.path))}
         try:
-            child = ChildProcess(serve, variables=variables, quiet=True)
+            child = start_child(serve)
         except OSError as error:
             _log.warning(
                 "The baselines will be computed after training, as no process could start: %s", error

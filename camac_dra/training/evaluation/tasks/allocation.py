@@ -232,6 +232,10 @@ class AllocationTask(Task):
             check_time_left()
             return evaluate_held_out(policy, self.config)
 
+    def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
+        """Plan the ``job`` of a row that derives from ``policy``, and is needed only after its own."""
+        return _plan(policy, job)
+
     def _plan_untrained(self, policy: RequestPolicy) -> list[Planned[EvaluationResult]]:
         """Plan the evaluation of the agents with their starting weights, in each of their action modes."""
         untrained = with_starting_weights(policy)
@@ -240,7 +244,7 @@ class AllocationTask(Task):
         for mode in untrained.action_modes:
             agents = copy.copy(untrained)
             agents.action_mode = mode
-            planned.append(_plan(agents, partial(evaluate_held_out, agents, self.config)))
+            planned.append(self._plan_control(agents, partial(evaluate_held_out, agents, self.config)))
         return planned
 
     def _plan_without_messages(self, policy: RequestPolicy) -> Planned[EvaluationResult] | None:
@@ -248,7 +252,7 @@ class AllocationTask(Task):
 
         if (unheard := WithoutMessages.of(policy)) is None:
             return None
-        return _plan(policy, partial(evaluate_held_out, unheard, self.config))
+        return self._plan_control(policy, partial(evaluate_held_out, unheard, self.config))
 
     def _plan_pretrained(
         self, policy: RequestPolicy, run: str

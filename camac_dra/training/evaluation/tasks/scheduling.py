@@ -16,18 +16,22 @@ from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.training.evaluation.background.baseline_jobs import OPTIMUM, BaselineJob
+from camac_dra.training.evaluation.background.spare_process import plan_in_child
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate, is_plain_bidder
 from camac_dra.training.evaluation.tasks.allocation import AllocationTask
 from camac_dra.training.evaluation.tasks.baseline_results import BaselineResults
 from camac_dra.training.evaluation.tasks.task import BaselineKind
 from camac_dra.training.evaluation.workers.spreading import Planned, can_send, current_queue
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.algorithms import AUCTION_PPO
 
 if TYPE_CHECKING:
     from camac_dra.training.evaluation.allocation.allocation_result import Comparison
     from camac_dra.training.evaluation.third_party.competition import Champion
+
+_MIN_CHILD_OPERATIONS = 100_000  # shops times those of the largest; fewer do not repay loading torch
 
 
 class SchedulingTask(AllocationTask):
@@ -50,6 +54,22 @@ class SchedulingTask(AllocationTask):
         bounds = sorted({count * worker // queue.num_workers for worker in range(queue.num_workers + 1)})
         parts = queue.submit(job, list(pairwise(bounds)))
         return lambda: self._scored(_joined(parts()))
+
+    def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
+        """Without workers, begin a long row of talking agents on a spare core."""
+        from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop  # loads pandas
+
+        problem = self.config.environment.held_out()
+        is_built_in = _is_built_in_bidder(policy) and is_unmodified_shop(problem, dynamics_class(problem))
+        is_talking = is_built_in and getattr(policy, "has_boards", False)
+        is_long = is_talking and self._num_test_shops() * problem.max_episode_length >= _MIN_CHILD_OPERATIONS
+        if is_long and current_queue() is None and available_cores() > 1:
+            return plan_in_child(job)
+        return super()._plan_control(policy, job)
+
+    def _num_test_shops(self) -> int:
+        problem, limit = self.config.environment.held_out(), self.config.training.evaluation_episodes
+        return sum(size for _, size in dynamics_class(problem).evaluation_batches(problem, limit))
 
     def describe_progress(self, reward: float | None, validation: Mapping[str, Any] | None) -> str:
         """Return the latest validation's result. On random shops, a gap refers to a lower bound."""
@@ -90,9 +110,7 @@ class SchedulingTask(AllocationTask):
 
     def describe_comparison(self, heuristics: Sequence[str]) -> str:
         """Return the numbers of baselines and shops."""
-        limit = self.config.training.evaluation_episodes
-        problem = self.config.environment.held_out()
-        count = sum(size for _, size in dynamics_class(problem).evaluation_batches(problem, limit))
+        count = self._num_test_shops()
         return f"Comparing with {len(heuristics)} baselines on {count} shop{'s' * (count > 1)}"
 
     def describe_deployment(self) -> str | None:
