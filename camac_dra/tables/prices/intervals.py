@@ -12,8 +12,7 @@ from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column
 from camac_dra.tables.prices.columns import label_columns
-from camac_dra.tables.prices.series import PriceSeries
-from camac_dra.tables.prices.stamps import Stamps
+from camac_dra.tables.prices.series import PriceSeries, Stamps
 from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.tables.table import Table

@@ -1,6 +1,6 @@
 """Prices over time, and their mean over any interval.
 
-Shapes: P prices in a series, T intervals.
+Shapes: K rows with a time, P prices in a series, T intervals.
 """
 
 from collections.abc import Sequence
@@ -16,6 +16,23 @@ from camac_dra.utils.errors import TraceError
 
 MONDAY = 4 * DAY  # the first one of 1970
 _TINY = 1e-6  # of an interval
+
+
+@dataclass(frozen=True)
+class Stamps:
+    """The times of a price table's rows: seconds since 1970, seconds within a cycle, or plain numbers."""
+
+    names: list[str]  # of the columns
+    rows: np.ndarray  # (K,)
+    times: np.ndarray  # (K,)
+    durations: np.ndarray | None = None  # (K,) if the table gives them
+    dated: bool = False
+    cycle: float | None = None
+    unix: bool = False  # whether dates are Unix times, rather than local times in `zone`
+    zone: tzinfo | None = UTC
+    zone_source: str | None = None  # None if the zone is only assumed
+    ending: bool = False  # whether `times` are the ends of the intervals
+    hour_ending: bool = False  # whether the table wrote ends, such as the hours 1 to 24; `times` are starts
 
 
 @dataclass(frozen=True)

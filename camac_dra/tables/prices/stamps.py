@@ -1,11 +1,11 @@
 """Find the timestamps of a price table, their time zone, and the edge of the interval that they mark.
 
-Shapes: J rows, P rows with a time.
+Shapes: J rows.
 """
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from datetime import UTC, tzinfo
 
 import numpy as np
@@ -19,6 +19,7 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.time_columns import HOUR_ENDING, TimeCandidate, find_time
 from camac_dra.tables.options import Columns, RoleOverrides
 from camac_dra.tables.prices.options import PriceOptions
+from camac_dra.tables.prices.series import Stamps
 from camac_dra.tables.prices.tariffs import find_cycle, hour_ranges
 from camac_dra.tables.prices.time_zones import price_zone, unix_times, wall_clock
 from camac_dra.tables.table import Table
@@ -34,23 +35,6 @@ _NAME_ZONE = "does not name one known zone. Name it with --price_timezone ZONE, 
 _AEMO_ZONE = offset_zone(10 * HOUR)
 _MAX_OFFSET = 14 * HOUR
 _PERIODS_PER_HOUR = (1, 2, 4, 12)
-
-
-@dataclass(frozen=True)
-class Stamps:
-    """The times of a price table's rows: seconds since 1970, seconds within a cycle, or plain numbers."""
-
-    names: list[str]  # of the columns
-    rows: np.ndarray  # (P,)
-    times: np.ndarray  # (P,)
-    durations: np.ndarray | None = None  # (P,) if the table gives them
-    dated: bool = False
-    cycle: float | None = None
-    unix: bool = False  # whether dates are Unix times, rather than local times in `zone`
-    zone: tzinfo | None = UTC
-    zone_source: str | None = None  # None if the zone is only assumed
-    ending: bool = False  # whether `times` are the ends of the intervals
-    written_edge: str | None = None  # "start" or "end", if the layout fixes it; `times` are then starts
 
 
 def find_stamps(
@@ -69,10 +53,7 @@ def find_stamps(
     if when is not None and when.dates:
         stamps = _dated_stamps(table, _with_hour_ranges(when, columns), options, zone)
     elif (cycle := find_cycle(table, columns)) is not None:
-        table.notes += cycle.notes
-        stamps = Stamps(cycle.names, cycle.rows, cycle.starts, cycle.durations, cycle=cycle.length, zone=zone)
-        stamps = replace(stamps, written_edge="end" if cycle.hour_ending else None)
-        stamps = _with_zone(table, stamps, stamps.names, options)
+        stamps = _with_zone(table, replace(cycle, zone=zone), cycle.names, options)
     elif when is None:
         raise TraceError(
             f"{table.name}: no time column was found among "
@@ -154,7 +135,7 @@ def _dated_stamps(table: Table, when: TimeCandidate, options: PriceOptions, zone
     if (numbered := _numbered_periods(table, when, stamps)) is not None:
         return numbered
     table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
-    return replace(stamps, written_edge="end" if when.note == HOUR_ENDING else None)
+    return replace(stamps, hour_ending=when.note == HOUR_ENDING)
 
 
 def _runs_parallel(column: Column, when: TimeCandidate) -> bool:
@@ -249,7 +230,7 @@ def _numbered_periods(table: Table, when: TimeCandidate, stamps: Stamps) -> Stam
         table.notes.append(
             "A day has 25 hours. To read them all, pass the table's zone with --price_timezone."
         )
-    return replace(stamps, rows=rows[valid], times=times[valid], written_edge="end")
+    return replace(stamps, rows=rows[valid], times=times[valid], hour_ending=True)
 
 
 def _numbers_parts_of_hour(column: Column) -> bool:
@@ -261,9 +242,9 @@ def _numbers_parts_of_hour(column: Column) -> bool:
 def _marks_ends(table: Table, stamps: Stamps, requested: str | None) -> bool:
     """Return whether the times mark the ends of their intervals, and add a note if they do or might."""
     names = abridge(map(repr, stamps.names), " and ")
-    if fixed := stamps.written_edge or ("start" if stamps.durations is not None else None):
-        if requested not in (None, fixed):
-            layout = "count periods from 1" if fixed == "end" else "give both ends of each interval"
+    if stamps.hour_ending or stamps.durations is not None:
+        if requested not in (None, "end" if stamps.hour_ending else "start"):
+            layout = "count periods from 1" if stamps.hour_ending else "give both ends of each interval"
             raise TraceError(
                 f"{table.name}: --price_stamps {requested} does not apply, because the times in {names} "
                 f"{layout}. Remove the option"

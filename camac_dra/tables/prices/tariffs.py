@@ -1,11 +1,11 @@
 """Parse the recurring times in a tariff table: hours, times of day and days of the week.
 
-Shapes: J rows, D distinct cells in a column, P prices in a cycle.
+Shapes: J rows, D distinct cells in a column.
 """
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import numpy as np
 import pyarrow as pa
@@ -13,6 +13,7 @@ import pyarrow as pa
 from camac_dra.tables.cells.headings import words
 from camac_dra.tables.cells.timestamps import DAY, HOUR, normalize_notation, parse_durations
 from camac_dra.tables.columns import Column, Kind, numeric_column
+from camac_dra.tables.prices.series import Stamps
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
@@ -32,19 +33,6 @@ _GROUPS = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7), "da
 _UNTIL = r"\s*[-–—]\s*|\s+(?:to|bis)\s+"
 _DAY_HEADINGS = {"day", "weekday", "dow", "wochentag"}
 _SLOTS = {24: HOUR, 48: 1800.0, 96: 900.0}  # seconds of the numbered parts of a day
-
-
-@dataclass(frozen=True)
-class Cycle:
-    """The daily or weekly schedule of a tariff, giving the time at which each price takes effect."""
-
-    names: list[str]  # of the columns that give them
-    length: float  # seconds: a day or a week
-    rows: np.ndarray  # (P,) a row for "Mon-Fri" occurs five times
-    starts: np.ndarray  # (P,) seconds since midnight; in a week, since Monday's
-    durations: np.ndarray | None  # (P,) seconds, if the table gives ends
-    notes: list[str]
-    hour_ending: bool = False  # whether the table wrote ends, such as the hours 1 to 24
 
 
 def weekdays_of(text: str) -> list[int]:
@@ -73,14 +61,15 @@ def with_weekdays_in_rows(table: Table) -> Table:
     return replace(table, columns=[*beside, days, prices], lines=np.tile(table.lines, len(daily)))
 
 
-def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
+def find_cycle(table: Table, columns: Sequence[Column]) -> Stamps | None:
     """Read a tariff's daily or weekly schedule from ``columns``; return None if they do not hold one.
+
+    Times count from midnight, or in a week from Monday's. A row for "Mon-Fri" occurs five times.
 
     Raises:
         TraceError: a day of the week has no row, or a row has a price but no readable time.
     """
-    notes = list[str]()
-    day_column, days = _find_weekdays(columns, notes)
+    day_column, days = _find_weekdays(columns, table.notes)
     clocks = [
         (one, found) for one in columns if one is not day_column if (found := _times_of_day(one)) is not None
     ]
@@ -88,7 +77,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         texts = [re.sub(r"^\D*", "", text) for text in day_column.names()]
         clocks = [(day_column, day_column.rows(_parse_times_of_day(texts)))] if any(texts) else []
     if day_column is None and not clocks:
-        return _numbered_week(columns)
+        return _numbered_week(columns, table.notes)
     clocks.sort(key=lambda pair: (pair[0].has_topic("end"), pair[0].kind is not Kind.CLOCK))
     starts = clocks[0][1] if clocks else np.zeros(len(table.lines))
     names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
@@ -102,33 +91,26 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         if np.isfinite(ends).any():
             durations = _range_durations(starts, ends)
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
-            notes.append("The price table ends at 24:00, so each time is read as the end of its interval.")
+            note = "The price table ends at 24:00, so each time is read as the end of its interval."
+            table.notes.append(note)
             starts = starts - np.nanmin(starts)
             hour_ending = True
         _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
-    if day_column is None:
-        return Cycle(
-            names, DAY, rows, starts[rows], None if durations is None else durations[rows], notes, hour_ending
-        )
-    unnamed = np.array([not days[code] for code in day_column.codes])
-    _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
-    rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
-    if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
-        raise TraceError(
-            f"{table.name}: the price table has no row for {', '.join(absent)} (day column: "
-            f"{day_column.name!r}). Every day of the week needs a price"
-        )
-    names = list(dict.fromkeys(names))
-    return Cycle(
-        names,
-        WEEK,
-        rows,
-        day * DAY + starts[rows],
-        None if durations is None else durations[rows],
-        notes,
-        hour_ending,
-    )
+    times, cycle = starts[rows], DAY
+    if day_column is not None:
+        unnamed = np.array([not days[code] for code in day_column.codes])
+        _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
+        rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
+        if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
+            raise TraceError(
+                f"{table.name}: the price table has no row for {', '.join(absent)} (day column: "
+                f"{day_column.name!r}). Every day of the week needs a price"
+            )
+        names = list(dict.fromkeys(names))
+        times, cycle = day * DAY + starts[rows], WEEK
+    durations = None if durations is None else durations[rows]
+    return Stamps(names, rows, times, durations, cycle=cycle, hour_ending=hour_ending)
 
 
 def hour_ranges(column: Column) -> tuple[np.ndarray, np.ndarray] | None:
@@ -223,15 +205,14 @@ def _range_ends(column: Column) -> np.ndarray:
     return column.rows(_parse_times_of_day([both[1] if len(both) == 2 else "" for both in halves]))
 
 
-def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
+def _numbered_week(columns: Sequence[Column], notes: list[str]) -> Stamps | None:
     """Return a weekly cycle if a column lists the 168 hours of a week by number, and None otherwise."""
     for column in columns:
         counts = column.whole and column.distinct == 168 and np.ptp(column.values) == 167
         if counts and column.values.min() <= 1 and (column.has_topic("hour") or column.has_topic("week")):
             starts = (column.rows() - column.values.min()) * HOUR
             rows = np.flatnonzero(np.isfinite(starts))
-            note = f"The 168 hours in {column.name!r} are assumed to begin on Monday at 00:00."
-            return Cycle(
-                [column.name], WEEK, rows, starts[rows], None, [note], bool(column.values.min() == 1)
-            )
+            notes.append(f"The 168 hours in {column.name!r} are assumed to begin on Monday at 00:00.")
+            from_one = bool(column.values.min() == 1)
+            return Stamps([column.name], rows, starts[rows], cycle=WEEK, hour_ending=from_one)
     return None
