@@ -20,7 +20,8 @@ from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean, find_case_duplicates
 from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import Header, data_above, find_header_with, folded
+from camac_dra.utils.tabular.header import data_above, find_header_with, folded
+from camac_dra.utils.tabular.layout import Header
 from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds

@@ -147,7 +147,7 @@ def _parse_rows(
     pieces: list[list[pa.Array]] = [[] for _ in layout.names]
     lines = [np.zeros(0, np.int32)]
     ragged: list[int] = []
-    for rows in split_rows(name, chunks, layout.separator, layout.line):
+    for rows in split_rows(name, chunks, layout.separator, layout.first_row):
         usable = rows.widths == width
         if pad:
             rows = rows.trimmed()

@@ -23,8 +23,8 @@ from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import Header, find_header_with, folded
-from camac_dra.utils.tabular.layout import plain_heading
+from camac_dra.utils.tabular.header import find_header_with, folded
+from camac_dra.utils.tabular.layout import Header, plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets

@@ -12,7 +12,8 @@ from pyarrow import csv as pa_csv
 
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import Header, first_header
+from camac_dra.utils.tabular.header import first_header
+from camac_dra.utils.tabular.layout import Header
 from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 

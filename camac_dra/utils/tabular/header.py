@@ -6,24 +6,9 @@ For a plain CSV file, detection from the layout gives the same header as ``panda
 import re
 import unicodedata
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 
 from camac_dra.utils.tabular.decimals import NUMBER
-from camac_dra.utils.tabular.layout import SEPARATORS, find_layout, first_rows, kind_of
-
-
-@dataclass(frozen=True)
-class Header:
-    """The row that holds a table's column names. ``line`` is its line number, starting at 1."""
-
-    separator: str
-    names: list[str]
-    line: int
-
-    @property
-    def notes(self) -> list[str]:
-        """The messages to show the user about the position of the header."""
-        return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
+from camac_dra.utils.tabular.layout import SEPARATORS, Header, find_layout, first_rows, kind_of
 
 
 def folded(heading: str) -> str:
@@ -109,13 +94,13 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 def _find_header_below_title(head: str, first: Header) -> Header | None:
     """Return the real header if the row ``first`` is a title, with too few cells for one; else None."""
     layout = find_layout(head)
-    if layout is None or layout.header <= first.line:
+    if layout is None or layout.line <= first.line:
         return None
     width = len(layout.names)
     filled = sum(map(bool, first.names))
-    adjacent = layout.header == first.line + 1 and layout.separator == first.separator == ","
+    adjacent = layout.line == first.line + 1 and layout.separator == first.separator == ","
     if adjacent and 1 < filled == len(first.names) == width - 1:  # pandas takes the extra column for labels
         return None
     if first.names[0] and (len(first.names) < width or 2 * filled <= width):
-        return Header(layout.separator, layout.names, layout.header)
+        return layout
     return None

@@ -22,23 +22,33 @@ _COUNTED = 4  # this many consecutive integers count as headings, such as hours 
 
 
 @dataclass(frozen=True)
-class TextLayout:
-    """The separator, column names and first data line of a delimited text."""
+class Header:
+    """The row that holds a table's column names."""
 
     separator: str
     names: list[str]
-    header: int  # the line of the names, from 1; 0: there is none
-    line: int  # of the first row, from 1
-    notes: list[str]
+    line: int  # from 1; 0: there is none
+
+    @property
+    def notes(self) -> list[str]:
+        """The messages to show the user about the position of the header."""
+        if not self.line:
+            return ["The table has no header, so its columns are numbered."]
+        return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
+
+
+@dataclass(frozen=True)
+class TextLayout(Header):
+    """The header and the first data line of a delimited text."""
+
+    first_row: int  # its line, from 1
     fit: int  # 0: there are no headings, 1: their number is off by one, 2: each column has one
 
 
 def find_layout(head: str) -> TextLayout | None:
     """Detect the layout from the first lines of a text; return None if they are not a table."""
     results = [layout for sign in SEPARATORS if (layout := _layout_for(sign, head)) is not None]
-    return max(
-        results, key=lambda candidate: (candidate.fit, len(candidate.names), -candidate.line), default=None
-    )
+    return max(results, key=lambda one: (one.fit, len(one.names), -one.first_row), default=None)
 
 
 def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
@@ -78,20 +88,16 @@ def _layout_for(separator: str, head: str) -> TextLayout | None:
     ):
         above = [first] * (first + 1 < len(rows))  # numeric headings next to the date column's heading
     if not above:
-        note = "The table has no header, so its columns are numbered."
         names = [f"column {n}" for n in range(1, width + 1)]
-        return TextLayout(separator, names, 0, begins[first], [note], 0)
+        return TextLayout(separator, names, 0, begins[first], 0)
     header_row = max(above, key=lambda number: (_header_score(rows[number], usual), number))
     names = _fit_to_width(
         rows[header_row], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
     )
     if len({*names} - {""}) < len(names) - names.count("") and header_row - 1 in above:  # group headings
         names = _with_groups(_fit_to_width(rows[header_row - 1], width, last_is_empty=True), names)
-    notes = [f"The table begins in line {begins[header_row]}; the lines above it are skipped."] * (
-        begins[header_row] > 1
-    )
     fit = 1 + (len(rows[header_row]) == width or len(rows[header_row]) > 2)
-    return TextLayout(separator, _unique_names(names), begins[header_row], begins[header_row + 1], notes, fit)
+    return TextLayout(separator, _unique_names(names), begins[header_row], begins[header_row + 1], fit)
 
 
 def kind_of(cell: str) -> str:

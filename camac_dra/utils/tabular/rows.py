@@ -17,7 +17,7 @@ import pyarrow.compute as pc
 from pyarrow import csv as pa_csv
 
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.tabular.header import Header
+from camac_dra.utils.tabular.layout import Header
 from camac_dra.utils.tabular.limits import check_size
 
 _LONGEST_ROW = 2**24  # bytes
