@@ -7,7 +7,6 @@ import copy
 import difflib
 import re
 from collections.abc import Callable, Iterator, Sequence
-from datetime import timedelta, timezone
 from pathlib import Path
 from typing import Any
 
@@ -16,6 +15,8 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from camac_dra.tables.cells.timestamps import offset_seconds
+from camac_dra.tables.cells.zones import offset_zone
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean, find_case_duplicates
 from camac_dra.utils.schema.base import BUILTIN, shown
@@ -32,7 +33,6 @@ _SAMPLE = 500  # cells
 _MAJORITY = 0.8  # share of the sampled cells
 _DATA = Path(__file__).parents[1] / "environment" / "data"
 _DATE_LENGTH = len("2019-05-01T")
-_OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
 
 class Trace:
@@ -113,12 +113,11 @@ class Trace:
         The message gives the row's line number and its cell in ``column``. If the cell resembles one of the
         ``known`` names, the message suggests that name.
         """
-        rows = np.flatnonzero(wrong)
-        if len(rows):
-            row = rows[0]
+        if np.any(wrong):
+            rest = np.ravel(wrong)
             for cells in self._cells(column):
-                self._reject_cells(cells, np.arange(len(cells)) == row, column, rule, known)
-                row -= len(cells)
+                self._reject_cells(cells, rest[: len(cells)], column, rule, known)
+                rest = rest[len(cells) :]
 
     def text(self, column: str, optional: bool = False) -> pd.CategoricalIndex:
         """Return a column (J,) as categorical text, with the categories sorted.
@@ -209,7 +208,7 @@ class Trace:
             return times
 
         times = pd.Series(self._convert_column(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
-        return times.dt.tz_convert(timezone(timedelta(seconds=0.0 if local else first_offset)))
+        return times.dt.tz_convert(offset_zone(0.0 if local else first_offset))
 
     def _find_header(self, required: Sequence[str]) -> Header:
         head = head_of(next(with_line_feeds(self._file.chunks()), b""))
@@ -325,10 +324,7 @@ def parse_utc_offsets(times: pd.Series) -> np.ndarray:
 
 def _utc_offset(clock: str) -> float:
     """Return the UTC offset at the end of a time of day in seconds, or NaN if there is none."""
-    if (found := _OFFSET.search(clock)) is None:
-        return np.nan
-    sign, hours, minutes = found.groups(default="0")
-    return (int(hours) * 3600 + int(minutes) * 60) * (-1.0 if sign == "-" else 1.0)
+    return 0.0 if clock.endswith("Z") else offset_seconds(clock)
 
 
 def _is_numeric(cells: pa.Array) -> bool:

@@ -182,7 +182,7 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
     if share(texts, _ISO) == 1.0 and (stamps := _parse_iso(texts, None)) is not None:
         return ParsedTimestamps(stamps)
     if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _parse_iso(texts, "UTC")) is not None:
-        offset = _offset_seconds(str(texts[0])[16:].lstrip(":.0123456789"))
+        offset = offset_seconds(str(texts[0])[16:].lstrip(":.0123456789"))
         return ParsedTimestamps(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
@@ -201,13 +201,13 @@ def utc_offsets(texts: pa.Array) -> np.ndarray:
     """Return the seconds (D,) by which each timestamp is ahead of UTC, or NaN if it does not say."""
     if pc.all(pc.match_substring_regex(texts, _ANY_ISO)).as_py():  # the general pattern is slow to compile
         zone, zones = pd.factorize(pc.replace_substring_regex(texts, r"^.{10}[T \d:.]*", "").to_pandas())
-        return np.array([_offset_seconds(text) for text in zones])[zone]
+        return np.array([offset_seconds(text) for text in zones])[zone]
     return _offsets_of(parts(texts, _MOMENT))
 
 
 def _offsets_of(found: pd.DataFrame) -> np.ndarray:
     zone, zones = pd.factorize(found["zone"] + found["ahead"])
-    return np.array([_offset_seconds(text) for text in zones])[zone]
+    return np.array([offset_seconds(text) for text in zones])[zone]
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
@@ -234,7 +234,7 @@ def _parse_iso(texts: pa.Array, zone: str | None) -> np.ndarray | None:
         return None
 
 
-def _offset_seconds(offset: str) -> float:
+def offset_seconds(offset: str) -> float:
     """Convert a UTC offset such as Z, CET, +0100 or GMT-05:30 to seconds; NaN if it is not recognized."""
     if (found := re.search(r"([+-])(\d\d):?(\d\d)?$", offset)) is None:
         return _ZONE_OFFSETS.get(offset, np.nan) * HOUR

@@ -65,14 +65,10 @@ class FrameTable(OrderTable):
         if options.time_zone is None and not options.plain:
             self.options = replace(options, time_zone=next(filter(parse_zone, zones), None))
 
-    def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
-        """See `Trace.refuse`. A live table raises `RowsError`, with all rows that are ``wrong`` (J,)."""
-        if np.any(wrong):
-            self._reject_cells(self.cells[column], wrong, column, rule, known)
-
     def _reject_cells(
         self, cells: pd.Series, wrong: Any, column: str, rule: str, known: Sequence[str] = ()
     ) -> None:
+        """In a live table, raise `RowsError` with all rows that are ``wrong`` (J,)."""
         try:
             super()._reject_cells(cells, wrong, column, rule, known)
         except TraceError as error:
