@@ -6,7 +6,7 @@ Shapes: J rows.
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.inference.evidence import SAMPLE_ROWS, pairs
+from camac_dra.tables.inference.evidence import pairs
 
 _MIN_READINGS = 100  # needed to recognize a counter
 _FEW_READINGS = 20  # enough if the heading suggests a counter
@@ -27,9 +27,6 @@ def is_counter(values: np.ndarray, times: np.ndarray, series: np.ndarray, *, lik
 
     Set ``likely`` if the column's heading suggests a counter. The test is then less strict.
     """
-    values = values[:SAMPLE_ROWS]
-    times = times[:SAMPLE_ROWS]
-    series = series[:SAMPLE_ROWS]
     if pairs(pd.factorize(times)[0], series) < 0.8 * len(times):  # a meter shows one value at a time
         return False
     _, before, after = _consecutive_readings(values, times, series)

@@ -4,7 +4,7 @@ Shapes: J jobs or rows, A amount columns.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import numpy as np
 
@@ -31,16 +31,9 @@ class JobLog:
     def only(self, resources: np.ndarray) -> JobLog:
         """Return the jobs of the resources that a mask selects, with those resources renumbered."""
         kept = resources[self.resource]
-        return replace(
-            self,
-            submit=self.submit[kept],
-            runtime=self.runtime[kept],
-            limit=self.limit[kept],
-            requested=self.requested[kept],
-            agent=self.agent[kept],
-            resource=(resources.cumsum() - 1)[self.resource[kept]],
-            size=self.size[kept],
-        )
+        arrays = {name: one[kept] for name, one in vars(self).items() if isinstance(one, np.ndarray)}
+        arrays["resource"] = (resources.cumsum() - 1)[arrays["resource"]]
+        return JobLog(**vars(self) | arrays)
 
 
 def scheduling_limits(requested: np.ndarray, runtime: np.ndarray) -> np.ndarray:

@@ -4,7 +4,7 @@ Shapes: J rows, A amount columns.
 """
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 import numpy as np
 import pandas as pd
@@ -67,15 +67,8 @@ class Rows:
         """Return the rows selected by a mask (J,), without copying if it selects all of them."""
         if mask.all():
             return self
-        return replace(
-            self,
-            times=self.times[mask],
-            agent=self.agent[mask],
-            resource=self.resource[mask],
-            amounts=self.amounts[mask],
-            durations=None if self.durations is None else self.durations[mask],
-            limits=None if self.limits is None else self.limits[mask],
-        )
+        arrays = {name: one[mask] for name, one in vars(self).items() if isinstance(one, np.ndarray)}
+        return Rows(**vars(self) | arrays)
 
 
 def usable_rows(roles: Roles, table: Table) -> Rows:
