@@ -163,7 +163,7 @@ def parse_columns(
     """
     named = _blank_repeated_headers([_make_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_blank_out(column, _NO_VALUE) for column in named]
-    numeric = [one for one in columns if numbers.numeric_share(_typical(one, one.texts)) > _MAJORITY]
+    numeric = [one for one in columns if share(_typical(one, one.texts), numbers.NUMERIC) > _MAJORITY]
     choices = _choose_decimals(numeric, decimal, cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:
@@ -269,10 +269,10 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
         texts = pc.replace_substring_regex(texts, r"(-\d\d:\d\d):?\+$", r"\1:00")
     ends = None
     usual = _typical(column, texts)
-    if timestamps.timestamp_share(usual) <= _MAJORITY and (parted := timestamps.split_ranges(texts)):
+    if share(usual, timestamps.TIMESTAMP) <= _MAJORITY and (parted := timestamps.split_ranges(texts)):
         texts, ends = parted
         usual = texts
-    if timestamps.timestamp_share(usual) > _MAJORITY:
+    if share(usual, timestamps.TIMESTAMP) > _MAJORITY:
         found = timestamps.parse_timestamps(texts, day_first=day_first)
         if np.isnan(found.seconds).mean() > 0.5:  # such as 2018-19, a financial year
             return
@@ -281,12 +281,12 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
         column.local = found.local
         column.unclear = found.unclear
         column.utc_offset = found.utc_offset
-        if ends is not None and timestamps.timestamp_share(ends) > _MAJORITY:
+        if ends is not None and share(ends, timestamps.TIMESTAMP) > _MAJORITY:
             column.until = timestamps.parse_timestamps(ends, day_first=day_first).seconds
-    elif timestamps.clock_share(usual) > _MAJORITY:
+    elif share(usual, timestamps.CLOCK) > _MAJORITY:
         column.kind = Kind.CLOCK
         column.values = timestamps.parse_durations(texts)
-    elif timestamps.duration_share(usual) > _MAJORITY:
+    elif share(usual, timestamps.SPELT_LENGTH) > _MAJORITY:
         column.kind = Kind.LENGTH
         column.values = timestamps.parse_durations(column.texts, spelt=True)
 

@@ -11,11 +11,11 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.texts import floats, parts, share
+from camac_dra.tables.cells.texts import floats, parts
 from camac_dra.utils.tabular.decimals import DIGITS, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
-_NUMBER = (
+NUMERIC = (  # a number, with or without a unit
     r"^(?P<minus>[$€£¥]\s?[−-]|[(−-]?)\s*[+$€£¥]?\s*"
     rf"(?P<digits>{DIGITS})"
     r"(?P<power>[eE][+-]?\d+)?\s*(?P<unit>[^\s\d.,()+-]{0,8})\)?$"
@@ -26,11 +26,6 @@ _PREFIXES = {"n": 1e-9, "u": 1e-6, "µ": 1e-6, "m": 1e-3, "": 1.0, "k": 1e3, "K"
 _PREFIXES |= {"T": 1e12, "P": 1e15} | {f"{letter}i": 1024.0**n for n, letter in enumerate("KMGTP", 1)}
 SLURM_MEMORY = re.compile(r"(?i)req_?mem|min_memory|(max|ave)(rss|vmsize)|tres\w* v?mem$")  # headings
 SLURM_SIZE = re.compile(r"(Alloc|Req|N)(CPUS|Nodes)|(?i:(Alloc|Req)TRES)")  # other schedulers have ncpus
-
-
-def numeric_share(texts: pa.Array) -> float:
-    """Return the fraction of ``texts`` that are numbers, with or without a unit."""
-    return share(texts, _NUMBER)
 
 
 def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
@@ -62,7 +57,7 @@ def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | Non
     values[is_plain] = pc.cast(pc.replace_substring(texts.filter(plain), ",", "."), "double").to_numpy()
     unit: float | None = None
     if not is_plain.all():
-        fields = parts(texts.filter(pc.invert(plain)), _NUMBER)
+        fields = parts(texts.filter(pc.invert(plain)), NUMERIC)
         units = fields["unit"]
         which, different = pd.factorize(units)  # few distinct units, even in a long column
         prefix, base = (part.iloc[which] for _, part in different.str.extract(_UNIT).items())

@@ -47,7 +47,8 @@ _DATE = (
 )
 _REST = r"(?P<m>\d\d)(?:[:.](?P<s>\d\d(?:[.,]\d+)?))?\s*(?:(?P<half>[AaPp])\.?\s?[Mm]\.?)?"
 _ZONE = r"\s*(?P<zone>[A-Z]{1,4})?\s*(?P<ahead>[+-]\d\d(?::?\d\d)?)?\s*(?:\([^)]*\)|\[[^\]]*\])?"
-_MOMENT = rf"^\[?(?P<day>{_DATE})(?:[Tt ,:]+(?P<h>\d\d?)[:.]{_REST}{_ZONE})?\]?$"
+# A date, with or without a time of day.
+TIMESTAMP = rf"^\[?(?P<day>{_DATE})(?:[Tt ,:]+(?P<h>\d\d?)[:.]{_REST}{_ZONE})?\]?$"
 _YEAR_LAST = r"^(?:[A-Z][a-z]+ )?([A-Z][a-z]{2} {1,2}\d{1,2}) (\d\d:\d\d:\d\d)( [A-Z]{2,4})? (\d{4})$"
 _NAMED_MONTH = rf"(?i:{'|'.join(_MONTH)})[a-zéû]{{0,7}}\.?"
 _REWRITES = (
@@ -73,10 +74,10 @@ _ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?(Z|[+-]
 _ANY_ISO = f"{_ISO}|{_ISO_OFFSET}"
 _NUMERIC_DAY = re.compile(r"(\d+)([-/. ])(\d{1,2})(?:[-/. ](\d+))?$")
 _DIGITS = re.compile(r"(\d{4})(\d\d)(\d\d)$")
-_LENGTH = (
+CLOCK = (  # a time of day, or a duration written like 09:30
     rf"^(?:(?P<days>\d+)(?:-| days?,? ))?(?P<h>\d{{1,3}}):{_REST}(?:\s*[-–]\s*\d\d?:\d\d)?$"  # 00:00-00:30
 )
-SPELT_LENGTH = (
+SPELT_LENGTH = (  # a duration with units, such as 5m30s
     r"(?i)^(?:(?P<days>\d+(?:\.\d+)?) ?d(?:ays?)?)? ?(?:(?P<h>\d+(?:\.\d+)?) ?h(?:(?:ou)?rs?)?)? ?"
     r"(?:(?P<m>\d+(?:\.\d+)?) ?m(?:in(?:ute)?s?)?)? ?(?:(?P<s>\d+(?:\.\d+)?) ?s(?:ec(?:ond)?s?)?)?$"
 )
@@ -132,24 +133,9 @@ def normalize_notation(texts: pa.Array) -> pa.Array:
     return texts
 
 
-def timestamp_share(texts: pa.Array) -> float:
-    """Return the fraction of ``texts`` that are dates, with or without a time of day."""
-    return share(texts, _MOMENT)
-
-
 def is_timestamp_text(text: str) -> bool:
     """Return whether a text is a date, with or without a time of day."""
-    return bool(re.search(_MOMENT, text) or re.search(_YEAR_LAST, text))
-
-
-def clock_share(texts: pa.Array) -> float:
-    """Return the fraction of ``texts`` that are times of day or durations written like 09:30."""
-    return share(texts, _LENGTH)
-
-
-def duration_share(texts: pa.Array) -> float:
-    """Return the share of texts that are a duration with units, such as 5m30s."""
-    return share(texts, SPELT_LENGTH)
+    return bool(re.search(TIMESTAMP, text) or re.search(_YEAR_LAST, text))
 
 
 def split_ranges(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
@@ -162,7 +148,7 @@ def split_ranges(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
 
 def parse_durations(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
     """Parse times of day and durations into seconds (D,)."""
-    found = parts(texts, SPELT_LENGTH if spelt else _LENGTH)
+    found = parts(texts, SPELT_LENGTH if spelt else CLOCK)
     days = np.nan_to_num(floats(found["days"])) * DAY
     if spelt:
         return days + sum(
@@ -184,7 +170,7 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
     if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _parse_iso(texts, "UTC")) is not None:
         offset = offset_seconds(str(texts[0])[16:].lstrip(":.0123456789"))
         return ParsedTimestamps(stamps + offset, local=False, utc_offset=offset)
-    found = parts(texts, _MOMENT)
+    found = parts(texts, TIMESTAMP)
     place, different = pd.factorize(found["day"])
     clock = np.where(found["h"] == "", 0.0, _clock_seconds(found))
     days, unclear = _parse_days(list(different), has_clock=bool(clock.any()), day_first=day_first)
@@ -202,7 +188,7 @@ def utc_offsets(texts: pa.Array) -> np.ndarray:
     if pc.all(pc.match_substring_regex(texts, _ANY_ISO)).as_py():  # the general pattern is slow to compile
         zone, zones = pd.factorize(pc.replace_substring_regex(texts, r"^.{10}[T \d:.]*", "").to_pandas())
         return np.array([offset_seconds(text) for text in zones])[zone]
-    return _offsets_of(parts(texts, _MOMENT))
+    return _offsets_of(parts(texts, TIMESTAMP))
 
 
 def _offsets_of(found: pd.DataFrame) -> np.ndarray:

@@ -13,6 +13,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells import timestamps
+from camac_dra.tables.cells.texts import share
 from camac_dra.tables.cells.zones import offset_zone, parse_zone
 from camac_dra.tables.order_table.headings import unit_in
 from camac_dra.tables.order_table.options import ReadOptions
@@ -77,7 +78,7 @@ def has_dates(table: OrderTable, role: str) -> bool:
     if cells.str.fullmatch(_COMPACT_DATE).mean() >= 0.5:  # a few of a year's seconds match by chance
         return True
     others = cells[~cells.str.fullmatch(NUMBER)]
-    return len(others) > 0 and timestamps.timestamp_share(_normalised(others)) > 0.0
+    return len(others) > 0 and share(_normalised(others), timestamps.TIMESTAMP) > 0.0
 
 
 def are_dates(cells: pd.Series) -> bool:
@@ -86,7 +87,7 @@ def are_dates(cells: pd.Series) -> bool:
     is_full = pc.match_substring_regex(pa.array(cells), _FULL_DATE).to_numpy(zero_copy_only=False)
     dates = cells[is_full & (~cells.str.fullmatch(NUMBER) | cells.str.fullmatch(_COMPACT_DATE))]
     dates = dates[~dates.str.fullmatch(r"[\d:]+:\d\d")]
-    return 2 * len(dates) >= max(len(cells), 1) and timestamps.timestamp_share(_normalised(dates)) > 0.5
+    return 2 * len(dates) >= max(len(cells), 1) and share(_normalised(dates), timestamps.TIMESTAMP) > 0.5
 
 
 def is_iso_date(text: str) -> bool:

@@ -8,11 +8,13 @@ import warnings
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import StrPath, atomic_write_bytes
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes
@@ -258,18 +260,24 @@ def shorten_label(name: str) -> str:
     return f" {shown}" if shown.startswith("_") else shown  # Matplotlib hides labels starting with "_"
 
 
-def image_bytes(figure: Figure, kind: str) -> bytes:
-    """Render a figure to image bytes.
+def save_figure(figure: Figure, path: StrPath) -> None:
+    """Write a figure in the format that the file extension names.
 
     Labels are never parsed as math notation. In an SVG, labels are stored as text rather than as paths.
     """
     import matplotlib as mpl
     from matplotlib.text import Text
 
+    kind = Path(path).suffix.removeprefix(".")
+    supported = figure.canvas.get_supported_filetypes()
+    if kind not in supported:
+        raise ConfigurationError(
+            f"{path}: the file extension must be one of .{', .'.join(supported)}, got {kind!r}"
+        )
     for text in figure.findobj(Text):
         text.set_parse_math(False)
     buffer = io.BytesIO()
     with default_style(), mpl.rc_context({"svg.fonttype": "none"}), warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Glyph .* missing")  # an SVG uses the viewer's fonts
         figure.savefig(buffer, format=kind)
-    return buffer.getvalue()
+    atomic_write_bytes(path, buffer.getvalue())

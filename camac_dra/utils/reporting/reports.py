@@ -26,13 +26,13 @@ from camac_dra.utils.reporting.drawing import (
     Panel,
     default_style,
     draw_network,
-    image_bytes,
     plot_panels,
+    save_figure,
 )
 from camac_dra.utils.reporting.page import Finding, Line, Page, PageSection, PageTable, format_compact
 
 if TYPE_CHECKING:
-    from matplotlib.figure import Figure
+    pass
 
 FORMATS = ("json", "csv", "hdf5", "html")
 STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}
@@ -158,7 +158,7 @@ class Visualizer:
                     curve.lines
                 )
             curves = list(grouped.values())
-        _save(plot_panels(curves), output_path)
+        save_figure(plot_panels(curves), output_path)
 
     @staticmethod
     @default_style()
@@ -169,7 +169,7 @@ class Visualizer:
 
         If there are several dimensions, those that are constant for every agent are omitted.
         """
-        _save(plot_panels(_make_trajectory_panels(trajectories)), output_path)
+        save_figure(plot_panels(_make_trajectory_panels(trajectories)), output_path)
 
     @staticmethod
     @default_style()
@@ -177,7 +177,7 @@ class Visualizer:
         utilization: Mapping[str, Any], output_path: StrPath = "resource_utilization.png"
     ) -> None:
         """Plot the utilisation of each resource over time."""
-        _save(plot_panels(_make_trajectory_panels(utilization)), output_path)
+        save_figure(plot_panels(_make_trajectory_panels(utilization)), output_path)
 
     @staticmethod
     @default_style()
@@ -190,7 +190,7 @@ class Visualizer:
 
         figure = Figure(figsize=(8.0, 8.0), dpi=DPI, layout="constrained")
         draw_network(figure.add_subplot(), topology)
-        _save(figure, save_path)
+        save_figure(figure, save_path)
 
 
 def flatten_metrics(metrics: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
@@ -272,13 +272,3 @@ def _as_trajectory_array(name: str, values: Any) -> np.ndarray:
             f"plot: {name} must have shape (num_steps,) or (num_steps, state_dim), got {array.shape}"
         )
     return array.reshape(len(array), -1)
-
-
-def _save(figure: Figure, path: StrPath) -> None:
-    kind = Path(path).suffix.removeprefix(".")
-    supported = figure.canvas.get_supported_filetypes()
-    if kind not in supported:
-        raise ConfigurationError(
-            f"{path}: the file extension must be one of .{', .'.join(supported)}, got {kind!r}"
-        )
-    atomic_write_bytes(path, image_bytes(figure, kind))

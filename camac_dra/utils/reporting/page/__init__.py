@@ -47,7 +47,6 @@ class Curves:
     name: str  # file name without the extension
     description: str  # one-sentence description
     lines: Sequence[Line]
-    x_format: str = "{:,.6g}"  # format of the x tick labels
     y_format: str = "{:,.6g}"  # format of the y tick labels
     marks: Sequence[tuple[float, str, str]] = ()  # custom x ticks, as (x, label, kind)
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
@@ -71,17 +70,14 @@ class Curves:
             x_values = np.array([0.0, 1.0])
         low = min(low, high - _MIN_Y_RANGE * abs(high))
         low = 0.0 if 0.0 < low < 0.5 * high else low
-        top = high + 0.02 * ((high - low) or 1.0)
+        scale_y = _y_scale(low, high)
         left = x_values.min()
         right = x_values.max()
 
         def scale_x(x: Any) -> Any:
             return np.round(100.0 * (x - left) / ((right - left) or 1.0), 1)
 
-        def scale_y(y: Any) -> Any:
-            return np.round(100.0 * (top - y) / (top - low), 1)
-
-        marks = self.marks or [(x, self.x_format.format(x), "") for x in dict.fromkeys((left, right))]
+        marks = self.marks or [(x, f"{x:,.6g}", "") for x in dict.fromkeys((left, right))]
         return {
             "description": self.description,
             "lines": [
@@ -253,14 +249,15 @@ def _layout_backdrop(line: Line, scale_x: Callable[[Any], Any], max_points: int)
     x, y, *_ = _downsample(line, max_points)
     low = float(y.min(initial=0.0))
     high = float(y.max(initial=0.0))
-    top = high + 0.02 * ((high - low) or 1.0)
-
-    def scale_y(value: Any) -> Any:
-        return np.round(100.0 * (top - value) / (top - low), 1)
-
+    scale_y = _y_scale(low, high)
     outline = _format_points(scale_x(np.concatenate([x[:1], x, x[-1:]])), scale_y(np.pad(y, min(len(y), 1))))
     axis = [(scale_y(value), f"{value:,.6g}") for value in choose_ticks(low, high)]
     return {"label": line.label, "points": outline, "y": axis}
+
+
+def _y_scale(low: float, high: float) -> Callable[[Any], Any]:
+    top = high + 0.02 * ((high - low) or 1.0)
+    return lambda y: np.round(100.0 * (top - y) / (top - low), 1)
 
 
 def _downsample(line: Line, max_points: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
