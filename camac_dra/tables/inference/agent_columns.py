@@ -214,11 +214,8 @@ def _agent_score(column: Column) -> float:
     if column.kind is Kind.NAME and column.has_topic("place") and share(column.texts, _OUTCOMES) >= 0.5:
         return _EXCLUDED  # the state of a job, not of a country
     if num_names < 2:
-        return (
-            _SINGLE_NAME_SCORE
-            if agents and column.kind is Kind.NAME and column.filled >= _MIN_FILLED_FALLBACK
-            else _EXCLUDED
-        )
+        has_name = column.kind is Kind.NAME and column.filled >= _MIN_FILLED_FALLBACK
+        return _SINGLE_NAME_SCORE if agents and has_name else _EXCLUDED
     if num_names > 0.9 * rows or (_is_flag(column) and not (agents or is_code(name))):
         return _EXCLUDED
     score = (
@@ -232,13 +229,8 @@ def _agent_score(column: Column) -> float:
     score -= _LONG_AGENT_PENALTY * _is_long(column)
     score -= _MANY_AGENTS_PENALTY * (num_names > _MANY_AGENTS and not agents)
     if column.kind is Kind.NUMBER:
-        score -= (
-            _NUMBERED_AGENT_PENALTY
-            if agents
-            else _NUMBERED_CODE_PENALTY
-            if is_code(name)
-            else _PLAIN_NUMBER_PENALTY
-        )
+        other_penalty = _NUMBERED_CODE_PENALTY if is_code(name) else _PLAIN_NUMBER_PENALTY
+        score -= _NUMBERED_AGENT_PENALTY if agents else other_penalty
     if column.filled < _MIN_FILLED:
         return min(
             score, _SPARSE_AGENT_SCORE if agents and column.filled > _MIN_FILLED_FALLBACK else _EXCLUDED

@@ -103,13 +103,9 @@ def by_heading(column: Column) -> Rank:
     if not (quantity or has_topic("value")):
         return UNKNOWN
     ratio = "rate" in own or (has_topic("share") and not (has_topic("held") or has_topic("gauge")))
-    return (
-        SECONDARY
-        if ratio or has_topic("secondary") or has_topic("limit")
-        else QUANTITY
-        if quantity
-        else VALUE
-    )
+    if ratio or has_topic("secondary") or has_topic("limit"):
+        return SECONDARY
+    return QUANTITY if quantity else VALUE
 
 
 def _rank_time_or_status(column: Column) -> Rank | None:
@@ -124,11 +120,9 @@ def _rank_time_or_status(column: Column) -> Rank | None:
         return WORKED
     if column.has_topic("time") and not column.has_topic("value"):
         return Rank(0.1, "another time")
-    return (
-        Rank(0.1, "a status or attribute")
-        if column.has_topic("about") and column.distinct <= _MAX_STATES
-        else None
-    )
+    if column.has_topic("about") and column.distinct <= _MAX_STATES:
+        return Rank(0.1, "a status or attribute")
+    return None
 
 
 def _rank_if_excluded(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank | None:

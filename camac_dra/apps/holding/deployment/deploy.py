@@ -128,15 +128,14 @@ def _unrecorded_unit(request: HoldingRequest) -> str | None:
 
 
 def _release_at_stop(controller: Controller, journal: Journal) -> None:
-    poll = controller.release_all(time.time(), STOPPED)
-    journal.add(poll)
-    if poll.problems:  # perhaps a job changed just after it was listed
+    for _ in range(2):  # perhaps a job changed just after it was listed
         poll = controller.release_all(time.time(), STOPPED)
         journal.add(poll)
-    if poll.problems:
-        raise PlantError(
-            f"jobs may stay held until their latest time: {poll.problems[0]}. Run `clean` to release them"
-        )
+        if not poll.problems:
+            return
+    raise PlantError(
+        f"jobs may stay held until their latest time: {poll.problems[0]}. Run `clean` to release them"
+    )
 
 
 def _digest(*values: object) -> str:
