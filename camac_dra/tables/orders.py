@@ -181,7 +181,7 @@ def _open(path: str, options: ReadOptions) -> TextFile:
 def _order_sheets(path: str, options: ReadOptions) -> list[str]:
     """Return the names of a workbook's sheets that have the required columns, and rows."""
     found = []
-    for sheet in sheet_names(path, Path(resolve_path(path)).read_bytes(), MAX_BYTES):
+    for sheet in sheet_names(path, Path(resolve_path(path)).read_bytes()):
         with suppress(TraceError):
             OrderTable(path, _open(path, replace(options, sheet=sheet)), options)
             found.append(sheet)

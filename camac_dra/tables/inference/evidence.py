@@ -277,11 +277,9 @@ class Sample:
         ranks = (shares - shares.groupby(series[order]).transform("mean")).to_numpy()
         same_series = np.diff(series[order]) == 0
         spread = (ranks**2).sum()
-        return (
-            float((ranks[1:] * ranks[:-1])[same_series].sum() / spread)
-            if same_series.sum() > _FEW_ROWS and spread > 1e-9
-            else 0.0
-        )
+        if same_series.sum() > _FEW_ROWS and spread > 1e-9:
+            return float((ranks[1:] * ranks[:-1])[same_series].sum() / spread)
+        return 0.0
 
     def is_sticky(self, column: Column) -> bool:
         """Return whether a column's labels persist over long runs of rows, and later recur.

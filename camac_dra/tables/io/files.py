@@ -95,7 +95,7 @@ def sheets_of(path: Path) -> list[str]:
         TraceError: the file is unreadable or too large.
     """
     raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
-    return sheet_names(str(path), raw, MAX_BYTES) if is_workbook(raw) else []
+    return sheet_names(str(path), raw) if is_workbook(raw) else []
 
 
 def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:

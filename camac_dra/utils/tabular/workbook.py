@@ -19,7 +19,7 @@ from python_calamine import CalamineError, CalamineSheet, CalamineWorkbook
 
 from camac_dra.utils.errors import TraceError, check_one_of
 from camac_dra.utils.tabular.decimals import AMBIGUOUS
-from camac_dra.utils.tabular.limits import check_size
+from camac_dra.utils.tabular.limits import MAX_BYTES, check_size
 
 _ZIP = b"PK\x03\x04"  # signature of .xlsx
 _OLE = b"\xd0\xcf\x11\xe0"  # signature of .xls
@@ -27,6 +27,8 @@ _XML_OVERHEAD = 2  # a workbook's XML may exceed the limit for text by this fact
 _SMALL = 2**24  # bytes; up to this unpacked size, any compression ratio is allowed
 _MAX_COMPRESSION_RATIO = 100  # larger real workbooks never reach this compression ratio
 _MAX_CELLS = 30_000_000  # from A1 to the last row and column that have a value; 32 bytes each
+_ZIP_ERRORS = (zipfile.BadZipFile, zlib.error, OSError, EOFError, RuntimeError)
+_CELL_ERRORS = (CalamineError, ValueError, OverflowError)
 
 
 def is_workbook(raw: bytes) -> bool:
@@ -34,7 +36,7 @@ def is_workbook(raw: bytes) -> bool:
     return raw[:4] in (_ZIP, _OLE)
 
 
-def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
+def sheet_names(name: str, raw: bytes) -> list[str]:
     """Return the names of a workbook's sheets, in order.
 
     The arguments have the same meaning as in `sheet_as_text`.
@@ -42,7 +44,7 @@ def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
     Raises:
         TraceError: the file is damaged, or is too large when unpacked.
     """
-    with _open_workbook(name, raw, max_bytes) as book:
+    with _open_workbook(name, raw, MAX_BYTES) as book:
         return book.sheet_names
 
 
@@ -115,19 +117,10 @@ def _open_workbook(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWo
         if raw[:4] == _ZIP:
             _check_archive(name, raw, max_bytes)
         yield CalamineWorkbook.from_filelike(io.BytesIO(raw))
-    except TraceError, KeyboardInterrupt, SystemExit:
+    except TraceError:
         raise
     except BaseException as error:  # a Rust panic does not derive from Exception
-        read_errors = (
-            CalamineError,
-            zipfile.BadZipFile,
-            zlib.error,
-            OSError,
-            EOFError,
-            ValueError,
-            RuntimeError,
-        )
-        if not isinstance(error, (*read_errors, OverflowError)) and type(error).__name__ != "PanicException":
+        if not isinstance(error, _ZIP_ERRORS + _CELL_ERRORS) and type(error).__name__ != "PanicException":
             raise
         raise TraceError(f"{name}: cannot be read as a workbook (.xlsx or .xls): {error}") from None
 

@@ -182,7 +182,5 @@ def endless_wait(shop: Shop) -> float:
 
 
 def _settle(floor: Floor, book: Book, winner: int | None) -> None:
-    grants = np.zeros((1, book.auction[0]["num_bids"]), bool)
-    if winner is not None:
-        grants[0, winner] = True
+    grants = np.arange(book.auction[0]["num_bids"])[None] == winner
     settle_rounds(floor, book, grants, False)

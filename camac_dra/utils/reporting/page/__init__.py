@@ -63,11 +63,9 @@ class Curves:
         lines = [_downsample(line, max_points) for line in self.lines]
         y_values = np.concatenate([np.concatenate(line[1:]) for line in lines])
         x_values = np.concatenate([line[0] for line in lines])
-        low, high = (float(bound) for bound in (y_values.min(initial=np.inf), y_values.max(initial=-np.inf)))
         if not len(x_values):
-            low = 0.0
-            high = 1.0
-            x_values = np.array([0.0, 1.0])
+            x_values = y_values = np.array([0.0, 1.0])
+        low, high = float(y_values.min()), float(y_values.max())
         low = min(low, high - _MIN_Y_RANGE * abs(high))
         low = 0.0 if 0.0 < low < 0.5 * high else low
         scale_y = _y_scale(low, high)
