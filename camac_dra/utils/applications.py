@@ -11,7 +11,7 @@ ENTRY_POINTS = {
     "plan_holding": "camac_dra.apps.holding.cli.plan_prices:plan_holding",
     "deploy_jobs": "camac_dra.apps.holding.cli.deploy_jobs:deploy_jobs",
     "release_jobs": "camac_dra.apps.holding.cli.deploy_jobs:release_jobs",
-    "precompile_holding": "camac_dra.apps.holding.precompile:precompile",
+    "precompile_holding": "camac_dra.apps.holding.replay:precompile",
     "init": "camac_dra.apps.planning.cli.init:COMMAND",
     "plan": "camac_dra.apps.planning.cli.plan:COMMAND",
     "precompile_planning": "camac_dra.apps.planning.precompile:precompile",

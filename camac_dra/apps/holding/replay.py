@@ -5,9 +5,10 @@ Axes: J jobs, T hours, H hours of a forecast.
 
 import numpy as np
 
-from camac_dra.apps.holding.jobs import Snapshot
+from camac_dra.apps.holding.jobs import Snapshot, job_records
 from camac_dra.apps.holding.outlook import Observer
 from camac_dra.apps.holding.policy import WAIT_COST, decide
+from camac_dra.apps.holding.prices import HORIZON
 from camac_dra.apps.planning.backfilling import EasyPool, EasyScheduler
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.rows.jobs import scheduling_limits
@@ -54,6 +55,12 @@ def replay(
         _hold(jobs, runtime, holder, pool)
     jobs["end"] = jobs["start"] + runtime
     return jobs
+
+
+def precompile() -> None:
+    """Fill Numba's cache by replaying one job."""
+    job = job_records(team=0, size=1.0, submit=0.0, deadline=1.0)
+    replay(job, runtime=np.ones(1), capacity=1.0, holder=Holder(0.0, np.ones((1, HORIZON))))
 
 
 def _hold(jobs: np.ndarray, runtime: np.ndarray, holder: Holder, pool: EasyPool) -> None:

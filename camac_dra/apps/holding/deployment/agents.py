@@ -28,12 +28,9 @@ _log = logging.getLogger(__name__)
 class TeamHost:
     """Runs some agents. Their memory is in the outlook, so nothing is lost with the process."""
 
-    def __init__(self, wait_cost: float) -> None:
-        self._wait_cost = wait_cost
-
-    def decide(self, held: Mapping[str, np.ndarray], outlook: Outlook) -> dict[str, Decisions]:
-        """Let each team's agent plan its held `JOB` records."""
-        return {team: decide(jobs, outlook, self._wait_cost) for team, jobs in held.items()}
+    def decide(self, held: Mapping[str, np.ndarray], outlook: Outlook, cost: float) -> dict[str, Decisions]:
+        """Let each team's agent plan its held `JOB` records, at this ``cost`` of waiting."""
+        return {team: decide(jobs, outlook, cost) for team, jobs in held.items()}
 
 
 class Agents:
@@ -81,11 +78,9 @@ class Agents:
         calls = {}
         for index, held in groups.items():
             if index not in self.actors and is_head_reachable():
-                self.actors[index] = ray.remote(**self._placement.place(index))(TeamHost).remote(
-                    self._wait_cost
-                )
+                self.actors[index] = ray.remote(**self._placement.place(index))(TeamHost).remote()
             if index in self.actors:
-                calls[index] = self.actors[index].decide.remote(held, outlook)
+                calls[index] = self.actors[index].decide.remote(held, outlook, self._wait_cost)
         ready, _ = ray.wait(list(calls.values()), num_returns=len(calls), timeout=ANSWER_SECONDS)
         answers = {}
         for index, call in calls.items():
