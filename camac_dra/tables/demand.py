@@ -11,6 +11,7 @@ from itertools import compress
 import numpy as np
 import pandas as pd
 
+from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.inference.units import Unit
 from camac_dra.tables.rows.jobs import JobLog
 
@@ -20,8 +21,6 @@ _INDIVISIBLE = re.compile(
 )
 _MAX_GAP_SHARE = 0.1  # up to this share of empty steps is treated as missing data
 _HELD_OUT = 0.2  # of the trace, for the evaluation
-_DAY = 86_400  # seconds
-_WEEK = 604_800  # seconds
 
 
 @dataclass
@@ -123,8 +122,8 @@ class Demand:
         steps. In both cases, an episode is at most a fifth as long as the whole trace.
         """
         length = 200
-        if self.step_seconds is not None and 12 <= _DAY / self.step_seconds <= 400:
-            length = round(_DAY / self.step_seconds)
+        if self.step_seconds is not None and 12 <= DAY / self.step_seconds <= 400:
+            length = round(DAY / self.step_seconds)
         return max(1, min(length, int(len(self.times) * _HELD_OUT)))
 
     @property
@@ -135,7 +134,7 @@ class Demand:
         might cover only a weekend, when every baseline does well.
         """
         steps = max(self.episode_length, int(len(self.times) * _HELD_OUT))
-        week = round(_WEEK / self.step_seconds) if self.step_seconds is not None else 0
+        week = round(7 * DAY / self.step_seconds) if self.step_seconds is not None else 0
         return len(self.times) - (max(steps, week) if 2 * week <= len(self.times) else steps)
 
     def usual_peak(self) -> dict[str, float]:

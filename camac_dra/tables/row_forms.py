@@ -157,7 +157,7 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
     """
     durations = np.zeros(0) if rows.durations is None else rows.durations
     steps = durations[np.isfinite(durations)] / grid.step
-    if not len(steps) or not steps.any():
+    if not steps.any():
         return
     one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
     one_step = one_step and not is_submission(roles.when.names[0])
@@ -167,7 +167,7 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
         if grid.form is Form.STEPS and np.median(steps) > 0:
             grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
-        rows.durations = _resolve_open_ends(rows, grid.step, notes)
+        rows.durations = _resolve_open_ends(rows, durations, grid.step, notes)
         _divide_by_runtime(rows, roles, rows.durations * roles.when.unit, notes)
 
 
@@ -203,13 +203,12 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     rows.amounts = rows.amounts / steps[:, None]
 
 
-def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
+def _resolve_open_ends(rows: Rows, durations: np.ndarray, step: float, notes: list[str]) -> np.ndarray:
     """Return each job's duration (J,), filling in the durations of jobs that have no end time.
 
     They run until the end of the table. If most would then run much longer than any finished job, all of them
     count as cancelled.
     """
-    durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
     unknown = np.isnan(durations)
     running = np.isinf(durations)
     left = rows.times.max() + step - rows.times

@@ -128,12 +128,8 @@ class PageTable:
         for row in self.dots:
             positions = {kind: round(100.0 * (x - low) / ((high - low) or 1.0), 1) for kind, x in row.items()}
             dots = [(kind, positions[kind]) for kind in reversed(KINDS) if kind in positions]
-            plots.append(
-                {
-                    "dots": dots,
-                    "line": (min(positions.values()), max(positions.values())) if positions else (0, 0),
-                }
-            )
+            span = (min(positions.values(), default=0), max(positions.values(), default=0))
+            plots.append({"dots": dots, "line": span})
         return plots
 
 
