@@ -66,18 +66,12 @@ class Demand:
         """Return the demand as a trace table, with a row for each nonzero amount.
 
         A step without demand gets one row with the amount 0, so that no step is missing from the table.
+        So does a resource without demand.
         """
-        step, agent, resource = np.nonzero(self.amounts)
-        idle = np.flatnonzero(~self.amounts.any(axis=(1, 2)))
-        unused = np.flatnonzero(~self.amounts.any(axis=(0, 1)))
-        first_agent = np.zeros(len(idle) + len(unused), int)
-        step = np.concatenate([step, idle, np.zeros(len(unused), int)])
-        agent = np.concatenate([agent, first_agent])
-        resource = np.concatenate([resource, np.zeros(len(idle), int), unused])
-        order = np.lexsort((resource, agent, step))
-        step = step[order]
-        agent = agent[order]
-        resource = resource[order]
+        listed = self.amounts != 0.0
+        listed[~self.amounts.any(axis=(1, 2)), 0, 0] = True
+        listed[0, 0, ~self.amounts.any(axis=(0, 1))] = True
+        step, agent, resource = np.nonzero(listed)
         return pd.DataFrame(
             {
                 "timestamp": np.array(self.times, object)[step],

@@ -554,3 +554,15 @@ def test_jobs_count_for_their_whole_duration_even_if_consecutive_jobs_have_simil
     lasted = (jobs["deleted"] - jobs["created"]).dt.total_seconds()
     held = float((jobs["cores"] * lasted).sum()) / (14 * 86_400)  # on average
     assert demand.amounts.sum(axis=(1, 2)).mean() == pytest.approx(held, rel=0.05)
+
+
+def test_an_idle_first_step_and_an_unused_first_resource_share_one_row() -> None:
+    amounts = np.zeros((3, 2, 3))
+    amounts[1, 1, 1] = 5.0
+    trace = Demand(["0", "1", "2"], amounts, ["a", "b"], ["cpu", "gpu", "tpu"], None).trace()
+    assert trace.to_numpy().tolist() == [
+        ["0", "a", "cpu", 0.0],
+        ["0", "a", "tpu", 0.0],
+        ["1", "b", "gpu", 5.0],
+        ["2", "a", "cpu", 0.0],
+    ]
