@@ -183,6 +183,11 @@ def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> Parse
     return ParsedTimestamps(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
 
 
+def seconds_of(dates: pd.DatetimeIndex | pd.Series) -> np.ndarray:
+    """Convert naive datetimes to seconds since 1970."""
+    return np.asarray((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1), float)
+
+
 def utc_offsets(texts: pa.Array) -> np.ndarray:
     """Return the seconds (D,) by which each timestamp is ahead of UTC, or NaN if it does not say."""
     if pc.all(pc.match_substring_regex(texts, _ANY_ISO)).as_py():  # the general pattern is slow to compile

@@ -29,7 +29,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.headings import has_topic, is_about, is_calendar, is_code, unit_of_time
-from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of
+from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of, seconds_of
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
 
@@ -211,7 +211,7 @@ def number_as_date(column: Column) -> TimeCandidate | None:
     if column.whole and (form := _DIGITS.get(len(f"{high:.0f}"))) and f"{low:.0f}"[:2] in ("19", "20"):
         written = pd.Series(values).map("{:.0f}".format)
         if pd.to_datetime(written[:100], format=form, errors="coerce").notna().all():
-            seconds = _seconds(pd.to_datetime(written, format=form, errors="coerce"))
+            seconds = seconds_of(pd.to_datetime(written, format=form, errors="coerce"))
             return TimeCandidate([column.name], column.rows(seconds), 2.0)
     for name, unit in _EPOCHS.items():
         if _FIRST <= low * unit <= high * unit <= _LAST:
@@ -221,10 +221,6 @@ def number_as_date(column: Column) -> TimeCandidate | None:
         times = column.rows(np.round((values - _DAY_OF_1970) * DAY, 1))
         return TimeCandidate([column.name], times, 1.0, note="spreadsheet serial dates")
     return None
-
-
-def _seconds(dates: pd.Series) -> np.ndarray:
-    return ((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1)).to_numpy(float)
 
 
 def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
@@ -244,7 +240,7 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
     weeks = parts.pop("week", None)
     quarters = parts.pop("quarter", None)
     parts |= {} if quarters is None else {"month": 3 * quarters - 2}
-    times = _seconds(pd.to_datetime(pd.DataFrame(parts), errors="coerce"))
+    times = seconds_of(pd.to_datetime(pd.DataFrame(parts), errors="coerce"))
     if weeks is not None:  # ISO weeks: the first has January 4, and 1970 began on a Thursday
         times = times + (7 * weeks - 4 - (times / DAY + 6) % 7) * DAY
     names = [by_part[part][0] for part in ("year", *used)]

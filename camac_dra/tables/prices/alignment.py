@@ -11,13 +11,13 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.cells.timestamps import DAY, HOUR, seconds_of
 from camac_dra.tables.cells.zones import offset_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.series import MONDAY, PriceSeries, PriceTable, spread_of
 from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
-from camac_dra.tables.prices.time_zones import dates_of, seconds_of, unix_times, wall_clock
+from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.utils.errors import TraceError
 
 MAX_GAP = DAY  # the longest gap in the prices that is filled, in seconds

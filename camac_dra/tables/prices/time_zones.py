@@ -12,7 +12,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.cells.timestamps import HOUR, parse_timestamps, utc_offsets
+from camac_dra.tables.cells.timestamps import HOUR, parse_timestamps, seconds_of, utc_offsets
 from camac_dra.tables.cells.zones import offset_zone, parse_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
@@ -40,11 +40,6 @@ def price_zone(name: str) -> tzinfo:
     raise ConfigurationError(
         f"--price_timezone: must be a time zone such as Europe/Berlin, UTC or UTC+10, got {name!r}.{hint}"
     )
-
-
-def seconds_of(dates: pd.DatetimeIndex) -> np.ndarray:
-    """Convert naive datetimes to seconds since 1970."""
-    return np.asarray((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1), float)
 
 
 def dates_of(seconds: np.ndarray) -> pd.DatetimeIndex:

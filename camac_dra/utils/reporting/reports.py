@@ -38,7 +38,7 @@ FORMATS = ("json", "csv", "hdf5", "html")
 STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}
 ITERATION = "iteration"  # x-axis for the other series in the same section
 COUNTERS = (ITERATION, "env_steps", "agent_steps", "episodes")  # not plotted against the iteration
-_COLUMNS = ("last", "mean", "lowest", "highest")
+_COLUMNS = {"last": "last", "mean": "mean", "min": "lowest", "max": "highest"}  # headings by statistic
 DEFAULT_X_LABEL = "episode or iteration"  # x-axis label of all other series
 
 
@@ -76,11 +76,10 @@ class MetricsExporter:
         """Write a self-contained HTML page with each metric's curve and its last, mean, min and max value."""
         curves = {curve.title: curve for curve in _make_metric_panels(metrics)}
         summary = self.generate_summary_statistics(metrics)
-        columns = ("last", "mean", "min", "max")
         series = collect_series(metrics)
         scalars = _collect_scalars(metrics)
         rows = [
-            [name, *(format_compact(summary[f"{name}/{column}"]) for column in columns)] for name in series
+            [name, *(format_compact(summary[f"{name}/{column}"]) for column in _COLUMNS)] for name in series
         ]
         rows += [[name, format_compact(value), "", "", ""] for name, value in scalars.items()]
         sparklines = [
@@ -89,7 +88,7 @@ class MetricsExporter:
         ]
         table = PageTable(
             "Each curve runs from the first recorded value to the last",
-            ("metric", *_COLUMNS),
+            ("metric", *_COLUMNS.values()),
             rows,
             curves=sparklines,
         )

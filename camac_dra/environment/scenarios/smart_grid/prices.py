@@ -9,11 +9,12 @@ from datetime import UTC, tzinfo
 import numpy as np
 import pandas as pd
 
+from camac_dra.tables.cells.timestamps import seconds_of
 from camac_dra.tables.prices.alignment import prices_at
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import guess_prices
 from camac_dra.tables.prices.series import PriceTable
-from camac_dra.tables.prices.time_zones import seconds_of, zone_of_timestamps
+from camac_dra.tables.prices.time_zones import zone_of_timestamps
 from camac_dra.tables.strict_csv import resolve_path
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.config.validation import warn_once

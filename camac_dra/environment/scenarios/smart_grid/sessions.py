@@ -20,7 +20,8 @@ from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
 from camac_dra.environment.scenarios.smart_grid.prices import SECTION, checked_prices, slot_prices
 from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions, read_whole_stays
-from camac_dra.tables.prices.time_zones import seconds_of, wall_clock
+from camac_dra.tables.cells.timestamps import seconds_of
+from camac_dra.tables.prices.time_zones import wall_clock
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.config.validation import warn_once
