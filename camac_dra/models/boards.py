@@ -84,7 +84,7 @@ class BoardModel(BaseModel):
 
     @abstractmethod
     def scores(self, reading: Reading) -> torch.Tensor:
-        """Return the scores (Q,). One must depend only on its bidder's rows and on its step's boards."""
+        """Return the scores (Q,). Each must depend only on its bidder's inputs and its step's boards."""
 
     def forward(self, state: torch.Tensor) -> torch.Tensor:
         """Return the scores (n, 1) for the observations (n, L, X) of one step; 0 without a bid."""
