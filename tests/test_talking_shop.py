@@ -7,12 +7,15 @@ import pytest
 import torch
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
+from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.models import load_policy
 from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from camac_dra.run import main
 from camac_dra.training.starting_weights import with_starting_weights
+from camac_dra.utils.config.requirements import _route_bytes
 from experiments.benchmarks._schedule_checker import checked_makespans, read_rows
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders
+from tests.talking import talking_config
 from tests.test_job_shop import OPTIONS, command
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")  # RLlib's own
@@ -32,6 +35,11 @@ def trained(ray_session, tmp_path_factory):
 
 def network(checkpoint):
     return load_policy(checkpoint).actors[0].torso.model
+
+
+def fitted(config, dropout):
+    config = config.model_copy(update={"environment": fit_to_data(config.environment)})
+    return config.with_value("training.message_dropout", dropout)
 
 
 def rows_of(run):
@@ -99,6 +107,12 @@ def test_shops_whose_rows_would_not_fit_into_memory_are_refused(tmp_path, capsys
     large = ["--config", "talking_shop", f"{OPTIONS}.shapes", "[[1000,20]]"]
     assert main([*large, "--training.output_dir", str(tmp_path)]) == 2
     assert re.search(r"about [\d,.]{5,} GiB of memory.*total_envs", " ".join(capsys.readouterr().err.split()))
+
+
+def test_the_memory_estimate_counts_the_rows_of_bidders_that_lose_notes():
+    config = talking_config(shapes=[[100, 3]])
+    few, many = (_route_bytes(fitted(config, dropout), 8) for dropout in (0.0, 1.0))
+    assert few < 50e6 < 354e6 < many  # half of the 708 MB that a loss of 0.5 in every shop takes
 
 
 def test_export_refuses_in_a_sentence(trained, tmp_path, capsys):

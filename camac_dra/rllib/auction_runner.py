@@ -142,7 +142,7 @@ class AuctionEnvRunner(ArrayEnvRunner):
             )
         if self.config.message_dropout and not self._has_boards:
             raise ConfigurationError(
-                "message_dropout: must be 0 unless the network talks through boards, got "
+                "training.message_dropout: must be 0 unless the network talks through boards, got "
                 f"{self.config.message_dropout}"
             )
         if core.config.credit is not None:

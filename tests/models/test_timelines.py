@@ -10,7 +10,7 @@ from camac_dra.models import Heard, TimelineNetwork
 from camac_dra.models.deciding import decide_together
 from camac_dra.models.networks import timelines
 from camac_dra.rllib.board_steps import pack_step, score_spans
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, ModelError
 from tests.talking import after_steps, random_agents, talking_config
 
 
@@ -82,6 +82,14 @@ def test_every_activation_passes_the_gradient_to_the_notes(activation):
     board = torch.zeros(len(rows), dtype=torch.long)
     model.sum_notes(rows[:, :-NUM_MARKERS], rows[:, AT_STAKE], board, 1).square().sum().backward()
     assert model.refine[0].weight.grad.any()
+
+
+def test_a_note_that_is_not_a_number_gives_the_usual_error():
+    config = talking_config(shapes=[[6, 4]])
+    agents = random_agents(config)
+    agents.actors[0].torso.model.write.bias.data[0] = np.nan
+    with pytest.raises(ModelError, match="contains NaN"):
+        agents.actions(after_steps(config, 1).observations)
 
 
 def test_other_rows_than_an_orders_route_are_refused():

@@ -32,6 +32,7 @@ def test_a_child_ends_when_its_result_is_no_longer_wanted():
 def test_the_controls_of_talking_agents_give_the_same_rows_in_children(monkeypatch):
     config = talking_config(shapes=[[6, 4]]).with_value("training.evaluation_episodes", 4)
     agents = random_agents(config)
+    agents.actors[0].torso.model.judge.register_forward_hook(lambda *_: None)  # plain pickle refuses it
     expected = evaluate_against_baselines(agents, config, ["spt"]).to_dict()["rows"]
     jobs = []
     monkeypatch.setattr(scheduling, "_MIN_CHILD_OPERATIONS", 0)

@@ -155,7 +155,7 @@ class TimelineNetwork(BoardModel):
         work = torch.stack([plain] * _PLAIN + [urgent] * _URGENT)
         place = place * (_SLOTS - 3.001)
         line_starts = _SLOTS * torch.arange(_LINES, device=board.device)[:, None]
-        slot = place.long().add_(board * (_LINES * _SLOTS)).add_(line_starts + 1)
+        slot = place.detach().nan_to_num().long().add_(board * (_LINES * _SLOTS)).add_(line_starts + 1)
         return _Notes(slot, place.frac(), gain * work)
 
     def _work_around(self, operations: _Operations, reading: Reading) -> tuple[torch.Tensor, ...]:

@@ -325,7 +325,8 @@ def _route_bytes(config: Config, episodes: int) -> float:
     problem = config.environment
     if problem.dynamics.options.get("observation") != "own_route":
         return 0.0
-    copies = 2 + 2 * bool(config.training.num_workers or config.training.num_learners)
+    copies = 2.0 + 2.0 * bool(config.training.num_workers or config.training.num_learners)
+    copies *= 1.0 + config.training.message_dropout * problem.num_agents / 8  # lossy bidders' own views
     return copies * ROUTE_ROW * episodes * problem.max_episode_length**2 / 2
 
 

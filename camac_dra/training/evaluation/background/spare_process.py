@@ -7,6 +7,8 @@ import weakref
 from collections.abc import Callable
 from typing import Any
 
+import cloudpickle
+
 from camac_dra.utils.child_main import Serve
 from camac_dra.utils.child_process import ChildProcess
 from camac_dra.utils.machine import keep_freed_memory
@@ -21,14 +23,14 @@ def start_child(serve: Serve) -> ChildProcess:
 
 
 def plan_in_child[T](job: Callable[[], T]) -> Callable[[], T]:
-    """Begin a picklable ``job`` in a child, and return a function that waits for its result.
+    """Begin a ``job`` that `can_send` in a child, and return a function that waits for its result.
 
     If the child fails, that function runs the job itself, so errors are raised in this process. The child
     ends when the function is discarded.
     """
     try:
         child = start_child(_run_job)
-        child.send(pickle.dumps(job))  # as bytes, or this would wait for the child's imports
+        child.send(cloudpickle.dumps(job))  # as bytes, or this would wait for the child's imports
     except OSError:
         return job
 

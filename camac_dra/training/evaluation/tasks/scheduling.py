@@ -63,7 +63,7 @@ class SchedulingTask(AllocationTask):
         is_built_in = _is_built_in_bidder(policy) and is_unmodified_shop(problem, dynamics_class(problem))
         is_talking = is_built_in and getattr(policy, "has_boards", False)
         is_long = is_talking and self._num_test_shops() * problem.max_episode_length >= _MIN_CHILD_OPERATIONS
-        if is_long and current_queue() is None and available_cores() > 1:
+        if is_long and current_queue() is None and available_cores() > 1 and can_send(job):
             return plan_in_child(job)
         return super()._plan_control(policy, job)
 
