@@ -104,7 +104,7 @@ def test_a_run_starts_from_trained_agents_and_resumes_with_a_worker_and_two_lear
 
 
 def test_shops_whose_rows_would_not_fit_into_memory_are_refused(tmp_path, capsys):
-    large = ["--config", "talking_shop", f"{OPTIONS}.shapes", "[[1000,20]]"]
+    large = ["--config", "talking_shop", f"{OPTIONS}.shapes", "[[300,20]]"]
     assert main([*large, "--training.output_dir", str(tmp_path)]) == 2
     assert re.search(r"about [\d,.]{5,} GiB of memory.*total_envs", " ".join(capsys.readouterr().err.split()))
 

@@ -10,6 +10,7 @@ import pytest
 from camac_dra.training.evaluation.background.spare_process import plan_in_child
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.evaluation.tasks import scheduling
+from camac_dra.utils.config.config_loader import build_config
 from tests.talking import random_agents, talking_config
 
 pytestmark = pytest.mark.slow
@@ -27,6 +28,15 @@ def test_a_child_ends_when_its_result_is_no_longer_wanted():
     (child,) = set(psutil.Process().children()) - before
     del planned
     assert not child.is_running()
+
+
+@pytest.mark.parametrize(("num_shops", "is_in_child"), [(80, True), (10, False)])
+def test_the_main_jobs_controls_use_children_unless_they_are_short(num_shops, is_in_child, monkeypatch):
+    config = build_config("talking_shop", {"training.evaluation_episodes": num_shops})
+    monkeypatch.setattr(scheduling, "available_cores", lambda: 2)
+    monkeypatch.setattr(scheduling, "plan_in_child", lambda job: lambda: "child")
+    planned = scheduling.SchedulingTask(config)._plan_control(random_agents(config), os.getpid)
+    assert (planned() == "child") == is_in_child
 
 
 def test_the_controls_of_talking_agents_give_the_same_rows_in_children(monkeypatch):

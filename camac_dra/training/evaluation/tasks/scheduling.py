@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.dynamics_api import fit_to_data
 from camac_dra.environment.observations.board_rows import OWN_ROUTE
 from camac_dra.environment.score_metric import GAP, TARDINESS, ScoreMetric
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
@@ -62,7 +63,8 @@ class SchedulingTask(AllocationTask):
         problem = self.config.environment.held_out()
         is_built_in = _is_built_in_bidder(policy) and is_unmodified_shop(problem, dynamics_class(problem))
         is_talking = is_built_in and getattr(policy, "has_boards", False)
-        is_long = is_talking and self._num_test_shops() * problem.max_episode_length >= _MIN_CHILD_OPERATIONS
+        size = self._num_test_shops() * fit_to_data(problem).max_episode_length if is_talking else 0
+        is_long = size >= _MIN_CHILD_OPERATIONS
         if is_long and current_queue() is None and available_cores() > 1 and can_send(job):
             return plan_in_child(job)
         return super()._plan_control(policy, job)
