@@ -125,4 +125,5 @@ class ConflictsToBatch(ConnectorV2):
 def _step_rows(episodes: list[AuctionEpisodes]) -> tuple[np.ndarray, np.ndarray]:
     parts: list[Any] = [each.step_rows for each in episodes]
     rows, spans = join_steps(parts, [each.columns[Columns.OBS] for each in episodes])
+    rows = np.require(rows, requirements="W")  # Ray delivers read-only arrays, of which torch warns
     return (rows, spans) if len(spans) else placeholder_step(rows.shape[1])

@@ -151,6 +151,13 @@ def test_a_learners_share_holds_only_its_rows(sampled):
     torch.testing.assert_close(found, torch.ones_like(found), atol=1e-4, rtol=0.0)
 
 
+def test_a_workers_read_only_rows_are_copied_for_torch(sampled):
+    runner, (episodes, _) = sampled
+    received = episodes.slice(slice(None))
+    received.step_rows.flags.writeable = False
+    assert not np.shares_memory(batch_of(runner, [received])[STEP_ROWS].rows.numpy(), received.step_rows)
+
+
 def test_the_gradient_reaches_the_rows_of_orders_that_do_not_bid(sampled):
     batch = batch_of(*sampled)
     spans = batch[Columns.OBS]
