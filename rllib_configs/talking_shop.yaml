@@ -30,7 +30,7 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 25600
+  num_episodes: 35840
   total_envs: 256
   update_share: 0.6
   message_dropout: 0.2
@@ -49,6 +49,5 @@ sizes:
   full:
     model: {learning_rate: 0.006}
     training:
-      num_episodes: 115200
+      num_episodes: 204800
       batch_size: 2048
-      entropy_coeff: 0.12
