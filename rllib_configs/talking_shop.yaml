@@ -30,7 +30,7 @@ training:
   optimizer: muon
   scale_by_problem: true
   normalize_observations: false
-  num_episodes: 35840
+  num_episodes: 33280
   total_envs: 256
   update_share: 0.6
   message_dropout: 0.2

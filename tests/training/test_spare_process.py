@@ -31,7 +31,7 @@ def test_a_child_ends_when_its_result_is_no_longer_wanted():
 
 
 @pytest.mark.parametrize(("num_shops", "is_in_child"), [(80, True), (10, False)])
-def test_the_main_jobs_controls_use_children_unless_they_are_short(num_shops, is_in_child, monkeypatch):
+def test_the_main_jobs_untrained_row_uses_a_child_unless_it_is_short(num_shops, is_in_child, monkeypatch):
     config = build_config("talking_shop", {"training.evaluation_episodes": num_shops})
     monkeypatch.setattr(scheduling, "available_cores", lambda: 2)
     monkeypatch.setattr(scheduling, "plan_in_child", lambda job: lambda: "child")
@@ -39,7 +39,7 @@ def test_the_main_jobs_controls_use_children_unless_they_are_short(num_shops, is
     assert (planned() == "child") == is_in_child
 
 
-def test_the_controls_of_talking_agents_give_the_same_rows_in_children(monkeypatch):
+def test_untrained_talking_agents_give_the_same_row_in_a_child(monkeypatch):
     config = talking_config(shapes=[[6, 4]]).with_value("training.evaluation_episodes", 4)
     agents = random_agents(config)
     agents.actors[0].torso.model.judge.register_forward_hook(lambda *_: None)  # plain pickle refuses it
@@ -53,6 +53,5 @@ def test_the_controls_of_talking_agents_give_the_same_rows_in_children(monkeypat
         "camac_dra.training.evaluation.episodes._log.debug", lambda _, name, *__: played.append(name)
     )
     assert evaluate_against_baselines(agents, config, ["spt"]).to_dict()["rows"] == expected
-    assert len(jobs) == 2
-    assert "no_messages" not in played
+    assert len(jobs) == 1
     assert played.count("trained") == 1

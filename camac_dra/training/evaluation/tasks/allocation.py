@@ -233,7 +233,7 @@ class AllocationTask(Task):
             return evaluate_held_out(policy, self.config)
 
     def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
-        """Plan the ``job`` of a row that derives from ``policy``, and is needed only after its own."""
+        """Plan the ``job`` of untrained agents, whose result is needed only after that of the trained ones."""
         return _plan(policy, job)
 
     def _plan_untrained(self, policy: RequestPolicy) -> list[Planned[EvaluationResult]]:
@@ -252,7 +252,7 @@ class AllocationTask(Task):
 
         if (unheard := WithoutMessages.of(policy)) is None:
             return None
-        return self._plan_control(policy, partial(evaluate_held_out, unheard, self.config))
+        return _plan(policy, partial(evaluate_held_out, unheard, self.config))
 
     def _plan_pretrained(
         self, policy: RequestPolicy, run: str

@@ -57,7 +57,7 @@ class SchedulingTask(AllocationTask):
         return lambda: self._scored(_joined(parts()))
 
     def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
-        """Without workers, begin a long row of talking agents on a spare core."""
+        """Without workers, begin a long row of untrained talking agents on a spare core."""
         from camac_dra.environment.scenarios.job_shop.scenario import is_unmodified_shop  # loads pandas
 
         problem = self.config.environment.held_out()
