@@ -184,6 +184,13 @@ def test_ctrl_c_in_the_comparison_keeps_the_deployed_schedule(trained, ray_clust
     assert read_rows(run / "deployed/schedule.csv") == read_rows(trained[0] / "deployed/schedule.csv")
 
 
+def test_an_unfinished_shop_gets_no_figures_of_an_allocation(ray_cluster, tmp_path):
+    screen = command("deploy", "--config", "job_shop", "--policy", "spt", "--steps", 3, "--log", tmp_path)
+    assert "unfinished, so there is no schedule" in screen
+    assert not re.search("Reward|Fairness|Agreement", screen)
+    assert "The shop is unfinished" in (tmp_path / "report.html").read_text("utf-8")
+
+
 def test_a_killed_process_leaves_a_feasible_schedule(trained, ray_cluster, orders, monkeypatch):
     def kill_once(deployment):
         if deployment.plant.env.state.time == 3:

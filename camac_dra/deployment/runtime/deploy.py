@@ -238,7 +238,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             session.callback(_close_store, learning, session.failures)
         if session.folder is not None and isinstance(plant, MeasuredPlant) and needs_history(config):
             _keep_history(plant, request, session.folder)
-        ends_with_shop = request.steps is None and plant.env.dynamics.makes_schedules
+        makes_schedules = plant.env.dynamics.makes_schedules
+        ends_with_shop = request.steps is None and makes_schedules
         steps = None if ends_with_shop else request.steps or problem.max_episode_length
         omitted = omitted_tags(task.curves(), shadow=options.shadow)
         deployment = session.start(
@@ -249,8 +250,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         goal = "decisions until the shop is done" if ends_with_shop else None
         session.run(lambda: ends_with_shop and plant.env.schedules, goal)
     learned = None if learning is None else _learning_result(learning)
-    schedule = next(iter(plant.env.schedules), None)
-    return session.result(Deployed, learned=learned, grants=grants, schedule=schedule, data_notes=notes)
+    shop = {"schedule": next(iter(plant.env.schedules), None), "makes_schedules": makes_schedules}
+    return session.result(Deployed, learned=learned, grants=grants, data_notes=notes, **shop)
 
 
 @preserved_global_generators()  # a simulator's episodes seed them

@@ -24,6 +24,7 @@ from camac_dra.utils.shop import Schedule
 
 _TIE_TOLERANCE = 0.005  # fraction of the reward below which a difference counts as a tie
 _ALLOCATION_LINES = ("Reward", "Fairness", "Conflicts", "Agreement", "Episodes")  # a makespan replaces them
+_UNFINISHED = "unfinished, so there is no schedule"
 
 Findings = tuple[str, str, list[tuple[str, str]], list[PageSection]]
 """A report's headline, its lead, its key figures with their labels, and its sections."""
@@ -64,6 +65,7 @@ class Deployed:
     learned: LearningResult | None = None  # None: the agents were frozen
     grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
     schedule: Schedule | None = None  # of the last job shop that was finished
+    makes_schedules: bool = False  # whether the problem is a shop, finished or not
     data_notes: Sequence[str] = ()  # on how the user's orders were read
     cut_off: CutOff | None = None  # in a third-party environment
 
@@ -91,10 +93,11 @@ class Deployed:
         lines = summary_lines(self.summary)
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
-        if self.schedule is None:
+        if self.schedule is None and not self.makes_schedules:
             return lines
+        outcome = {"shop": _UNFINISHED} if self.schedule is None else self.schedule.outcome()
         runtime = {label: text for label, text in lines.items() if label not in _ALLOCATION_LINES}
-        return {label.capitalize(): text for label, text in self.schedule.outcome().items()} | runtime
+        return {label.capitalize(): text for label, text in outcome.items()} | runtime
 
     def problem_lines(self) -> list[str]:
         """Return each error from the agents or the plant, with its count."""
@@ -144,7 +147,9 @@ class Deployed:
             )
             lead = f"{estimate[0].upper()}{estimate[1:]}. The agents are compared with {reference}."
         facts = []
-        if self.schedule is None:
+        if self.schedule is None and self.makes_schedules:
+            answer, sections = f"The shop is {_UNFINISHED}.", []
+        elif self.schedule is None:
             conflicts = f"{100 * summary.conflict_rate:.0f} %"
             facts.append((conflicts, "of decisions had requests above the capacity"))
             sections = self._resource_sections()
