@@ -2,7 +2,9 @@
 
 import io
 import json
+from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -13,6 +15,7 @@ from camac_dra.run import main
 from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_against_baselines
+from camac_dra.training.evaluation.tasks import task_for
 from camac_dra.training.evaluation.third_party.competition import (
     Champion,
     find_sides,
@@ -204,3 +207,17 @@ def test_acting_without_the_action_mask_is_refused():
     policy.act({"observation": board, "action_mask": np.ones(9, np.int8)}, "player_1")
     with pytest.raises(ModelError, match="trained with action masks"):
         policy.act(board, "player_1")
+
+
+@pytest.mark.parametrize("isolated", [False, True])
+def test_a_benchmarks_games_against_random_play_are_isolated_like_the_baselines(
+    isolated, tmp_path, monkeypatch
+):
+    config = nim(tmp_path)
+    policy = make_algorithm(config).joint_policy()
+    plan = Mock(return_value=dict)
+    monkeypatch.setattr(
+        "camac_dra.training.evaluation.third_party.competition.plan_competitive_metrics", plan
+    )
+    replace(task_for(config), isolated=isolated)._plan_metrics(policy, 2, 0, None)
+    assert plan.call_args.kwargs["isolated"] == isolated

@@ -233,7 +233,7 @@ class AllocationTask(Task):
             return evaluate_held_out(policy, self.config)
 
     def _plan_control[T](self, policy: RequestPolicy, job: Callable[[], T]) -> Planned[T]:
-        """Plan the ``job`` of untrained agents, whose result is needed only after that of the trained ones."""
+        """Plan the ``job`` of untrained agents, whose result is needed later than the trained agents'."""
         return _plan(policy, job)
 
     def _plan_untrained(self, policy: RequestPolicy) -> list[Planned[EvaluationResult]]:

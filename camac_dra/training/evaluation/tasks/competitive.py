@@ -51,7 +51,7 @@ class CompetitiveTask(ThirdPartyTask):
 
         self_play = super()._plan_metrics(policy, num_episodes, seed, champion)
         matches = plan_competitive_metrics(
-            policy, champion, self.config.environment, num_episodes, seed, isolated=self._isolates_validation
+            policy, champion, self.config.environment, num_episodes, seed, isolated=self._isolates_episodes
         )
         return lambda: self_play() | matches()
 

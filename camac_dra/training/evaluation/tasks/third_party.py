@@ -194,14 +194,13 @@ class ThirdPartyTask(Task):
         return third_party_sizes(self.config.environment).agents
 
     @property
-    def _isolates_validation(self) -> bool:
-        """Whether validation's episodes must not depend on their process, or would all be the first one."""
+    def _isolates_episodes(self) -> bool:
+        """Whether episodes must match the baselines' or any process's, or would all be the first one."""
         from camac_dra.training.evaluation.third_party.repeats import plays_a_sequence
 
         training = self.config.training
-        return is_spread(training.num_workers) or plays_a_sequence(
-            self.config.environment, training.evaluation_episodes
-        )
+        is_required = self.isolated or is_spread(training.num_workers)
+        return is_required or plays_a_sequence(self.config.environment, training.evaluation_episodes)
 
     def describe(self) -> str:
         """Return the factory, and the id or scenario among its options."""
@@ -290,8 +289,7 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.third_party.rows import PolicyRow
 
         factory = ForeignFactory.of(self.config.environment)
-        isolated = self.isolated or self._isolates_validation
-        episodes = PolicyRow(factory, num_episodes, seed, policy, isolated).plan()
+        episodes = PolicyRow(factory, num_episodes, seed, policy, self._isolates_episodes).plan()
         return lambda: episodes().means()
 
     @staticmethod
