@@ -49,5 +49,5 @@ sizes:
   full:
     model: {learning_rate: 0.006}
     training:
-      num_episodes: 204800
+      num_episodes: 172800
       batch_size: 2048
