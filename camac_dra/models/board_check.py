@@ -11,6 +11,7 @@ from camac_dra.models.evaluation_mode import warn_about_layers
 from camac_dra.utils.errors import ModelError
 
 _METHODS = ("notes", "sum_notes", "scores")
+_ROUNDING = 1e-6  # a network may amplify that of float64, and a score may be near 0
 _SHAPE = (2, 3, 2)  # steps, agents and rows of the sample
 
 
@@ -35,7 +36,7 @@ def check_board_model(model: BoardModel, num_features: int) -> None:
             f"{name} raised {type(error).__name__} in {next(reversed(methods), 'a trial')}: {error}. It gets "
             f"{num_features} features, in float32 or float64, so register constant tensors as buffers"
         ) from error
-    if not np.allclose(together, apart, rtol=1e-6, atol=1e-9, equal_nan=True):
+    if not np.allclose(together, apart, rtol=_ROUNDING, atol=_ROUNDING, equal_nan=True):
         raise ModelError(
             f"{name} would bid differently in a deployment. A note must depend only on its row, and a score "
             "only on its bidder's rows and its step's boards. Remove noise and statistics over a batch"

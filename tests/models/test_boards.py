@@ -63,6 +63,11 @@ class TiedLayers(BoardNetwork):
         self.query.weight = self.base.weight
 
 
+class RoundsDifferently(BoardNetwork):
+    def scores(self, reading):
+        return 0.0 * super().scores(reading) + 1e-7 * reading.features.mean()
+
+
 class WithDropout(BoardNetwork):
     def __init__(self, input_size, output_size):
         super().__init__(input_size, output_size)
@@ -177,6 +182,11 @@ def test_tied_layers_decide_in_float64_and_stay_tied_in_float32(config, observat
     model = agents.actors[0].torso.model
     assert model.query.weight is model.base.weight
     assert {weight.dtype for weight in model.parameters()} == {torch.float32}
+
+
+def test_rounding_errors_in_scores_near_zero_are_no_reason_to_refuse(config, observations):
+    agents = random_agents(config.with_value("model.type", f"{__name__}.RoundsDifferently"))
+    assert set(agents.actions(observations).ravel()) == {0.75}
 
 
 def test_a_warning_says_that_dropout_is_off(config, caplog):
