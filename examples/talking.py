@@ -3,7 +3,7 @@ r"""Your own network, with which a job shop's orders talk through boards.
     python -m camac_dra.run --config talking_shop --deploy --model.type examples.talking.Workloads \
         --model.options.width 24 --training.num_episodes 12800
 
-Expect a table after about three minutes, in which the trained agents beat the best rule, and end about three
+Expect a table after about three minutes, in which the trained agents beat the best rule, and end a few
 points ahead of the row ``no_messages``. The line "Exchanged:" counts the messages of the actors.
 """
 
