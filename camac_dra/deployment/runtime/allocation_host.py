@@ -56,10 +56,8 @@ class AgentHost(Host):
         self._reader = RequestReader(environment, constraints, 1)
         self._objective = OBJECTIVES[coordination.objective]
         self._bids = environment.action_type == "bids"
-        self._environment = environment
         self.topology = topology
         self._mailboxes = spec.mailboxes
-        self._agent_ids = list(spec.mailboxes)
         self._sync = StateSync(self._mailbox, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
@@ -138,12 +136,8 @@ class AgentHost(Host):
         unreachable = {"gone": inputs.gone, "cut": inputs.cut}
         negotiation = self._negotiator.agree(state.step, intended, state.capacity, deadline, **unreachable)
         ((requests, cost),) = play_together([negotiation])
-        return AgentAnswer(
-            state.step,
-            requests,
-            cost + message_cost,
-            price_at(self._negotiator.level) if self._bids else np.nan,
-        )
+        prices = price_at(self._negotiator.level) if self._bids else np.nan
+        return AgentAnswer(state.step, requests, cost + message_cost, prices)
 
     def get_status(self, agent: int) -> dict[str, Any]:
         """Return the status of the agent with this index; see `Deployment.get_status`."""
@@ -173,9 +167,7 @@ class AgentHost(Host):
         """Return `JointPolicy.only_for` this process's agents that are ``present`` (n,)."""
         if not (isinstance(self._policy, JointPolicy) and self._policy.pauses_absent_agents):
             return contextlib.nullcontext()
-        among_all = np.zeros((1, self._environment.num_agents), bool)
-        among_all[0, self.agent_indices] = present
-        return self._policy.only_for(among_all)
+        return self._policy.only_for(self._among_all(present[None].astype(bool)))
 
     def _compute_requests(
         self, inputs: DecisionInputs, started: float

@@ -121,28 +121,28 @@ class Host(ABC):
         self.agent_indices = np.array(spec.agents)  # (n,)
         self._policy: Any = spec.policy
         self._mailbox = list(spec.mailboxes.values())[spec.agents[0]]
-        self._num_resources = spec.environment.num_resources
+        self._environment = spec.environment
+        self._agent_ids = list(spec.mailboxes)
         self._bus = bus
         bus.register(self._mailbox)
         self._episode_start = 0
         self._faults = spec.faults or MessageFaults()
         self._make_channel = partial(Channel, spec.agents, spec.mailboxes, bus=bus, faults=spec.faults)
         self._exchange: MessageExchange | BroadcastExchange | None = None
-        self._failures: dict[str, Failure] = {}  # in this decision
 
     def decide(self, inputs: DecisionInputs) -> AgentAnswer:
         """Return the decision of this process's agents for one step, or the error that prevented it."""
-        self._failures = {}
         if inputs.episode_start != self._episode_start:
             self._episode_start = inputs.episode_start
             self._begin_episode()
         with self._bus.batched():
             try:
                 with exit_as_error():
-                    return replace(self._answer(inputs, time.monotonic()), failures=self._failures)
+                    return self._answer(inputs, time.monotonic())
             except Exception as error:  # noqa: BLE001 - a user's network may raise anything
-                add_failure(self._failures, self._mailbox, error)
-                return AgentAnswer(-1, np.empty(0), failures=self._failures, has_raised=True)
+                failures: dict[str, Failure] = {}
+                add_failure(failures, self._mailbox, error)
+                return AgentAnswer(-1, np.empty(0), failures=failures, has_raised=True)
 
     def make_decider(self, agents: np.ndarray) -> Decider:
         """Return the decider of the agents with these indices, with the weights of training."""
@@ -162,6 +162,12 @@ class Host(ABC):
         if isinstance(self._policy, JointPolicy):
             self._policy.reset()
 
+    def _among_all(self, values: np.ndarray) -> np.ndarray:
+        """Return values (1, n, ...) as (1, N, ...), with zeros for the agents of other processes."""
+        padded = np.zeros((1, len(self._agent_ids), *values.shape[2:]), values.dtype)
+        padded[:, self.agent_indices] = values
+        return padded
+
     def _open_exchange(self, decider: Decider, delay: np.ndarray, loss: float) -> None:
         """Prepare for the decider's messages. Links to neighbours have a ``delay`` (N, M) and a ``loss``."""
         if decider.audience == "neighbours":
@@ -171,9 +177,8 @@ class Host(ABC):
             self._exchange = MessageExchange(channel, delay, drop)
         elif decider.audience == "everyone":
             channel = self._make_channel(topic=BROADCASTS, retries=False)
-            self._exchange = BroadcastExchange(
-                channel, self._num_resources if sums_messages(decider) else None
-            )
+            num_boards = self._environment.num_resources if sums_messages(decider) else None
+            self._exchange = BroadcastExchange(channel, num_boards)
 
     def _propose(
         self,
