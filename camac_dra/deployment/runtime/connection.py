@@ -162,7 +162,7 @@ def _open_custom_plant(path: str, environment: EnvironmentConfig, seed: int) -> 
     try:
         plant = factory(environment, seed)
     except Exception as error:  # a user-defined plant may raise anything
-        raise ConfigurationError(f"{call} raised {_format_error(error)}") from error
+        raise ConfigurationError(f"{call} raised {type(error).__name__}: {error}") from error
     if not isinstance(plant, Plant):
         raise ConfigurationError(f"{call} must return a Plant, such as a MeasuredPlant, got {plant!r}")
     if plant.env.agent_ids != environment.agent_ids:
@@ -180,17 +180,10 @@ def close_plant(plant: Plant, failures: list[CamacError]) -> None:
     try:
         thread.call(plant.close, CLOSE_TIMEOUT)
     except Exception as error:  # noqa: BLE001 - a user-defined plant may raise anything
-        _log.warning("The plant could not be closed: %s", _format_error(error))
-        failures.append(
-            PlantError(
-                "the plant could not be closed (see the warning above), so its limits may still be set"
-            )
-        )
+        _log.warning("The plant could not be closed: %s: %s", type(error).__name__, error)
+        problem = "the plant could not be closed (see the warning above), so its limits may still be set"
+        failures.append(PlantError(problem))
     thread.close()
-
-
-def _format_error(error: Exception) -> str:
-    return f"{type(error).__name__}: {error}"
 
 
 def describe_plant(plant: object, path: str | None, interval: float, *, shadow: bool) -> str:
@@ -202,9 +195,7 @@ def describe_plant(plant: object, path: str | None, interval: float, *, shadow: 
         )
     seconds = max(plant.interval, interval) if isinstance(plant, Plant) else interval
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"
-    zone = (
-        f"; the time of day is in {plant.training_clock.zone_name}"
-        if isinstance(plant, MeasuredPlant)
-        else ""
-    )
+    zone = ""
+    if isinstance(plant, MeasuredPlant):
+        zone = f"; the time of day is in {plant.training_clock.zone_name}"
     return f"{pace} (--interval SECONDS){zone}" + "; shadow mode, so nothing is written to the plant" * shadow

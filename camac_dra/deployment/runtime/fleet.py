@@ -162,12 +162,8 @@ class Fleet:
         if self._start_failure is not None:
             raise FleetError(str(self._start_failure))
         now = time.monotonic()
-        busy = [
-            (index, candidate)
-            for index, candidate in enumerate(self._processes)
-            if candidate.call is not None
-        ]
-        silent = [index for index, candidate in busy if now - candidate.called_at > _PROBE_AFTER_SECONDS]
+        busy = [n for n, process in enumerate(self._processes) if process.call is not None]
+        silent = [n for n in busy if now - self._processes[n].called_at > _PROBE_AFTER_SECONDS]
         for index in self._placement.unreachable_processes(silent):
             self._replace(index)
         self._placement.probe(silent)
@@ -253,12 +249,9 @@ class Fleet:
         if index not in self.idle:
             return None
         try:
-            status: dict[str, Any] = ray.get(
-                self._processes[index].actor.call.remote("get_status", agent), timeout=seconds
-            )
+            return ray.get(self._processes[index].actor.call.remote("get_status", agent), timeout=seconds)
         except RayError:  # the next decision handles the failure
             return None
-        return status
 
     def kill(self, index: int) -> None:
         """Kill an agent process to simulate a crash, without waiting for its exit.

@@ -68,14 +68,8 @@ class DecisionRecord:
 
     def columns(self) -> np.ndarray:
         """Return the amounts (6, N, R) wanted, asked, granted, limit, used and price; NaN where missing."""
-        columns = (
-            self.wanted,
-            self.decision.requests,
-            self.grants,
-            self.limits,
-            self.used,
-            self.decision.prices,
-        )
+        decision = self.decision
+        columns = self.wanted, decision.requests, self.grants, self.limits, self.used, decision.prices
         table = np.empty((len(columns), *self.grants.shape))
         for row, amounts in zip(table, columns, strict=True):
             row[:] = np.nan if amounts is None else amounts

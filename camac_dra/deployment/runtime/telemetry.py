@@ -51,8 +51,8 @@ class Telemetry(RuntimeTelemetry):
         cells = (len(agents), len(resources))
         self._requested, self._granted, self._applied, self._waiting = np.zeros((4, *cells))
         self._has_queues = True  # if not, the next two sum `Effect.met` and `Effect.arrived`
-        self._served: np.ndarray | float = 0.0  # (N,) served fractions of demand, summed over steps
-        self._wanted: np.ndarray | float = 0.0  # (N,) count of (step, resource) pairs with demand
+        self._served = np.zeros(len(agents))  # (N,) served fractions of demand, summed over steps
+        self._wanted = np.zeros(len(agents))  # (N,) count of (step, resource) pairs with demand
         self._on_time_work = 0.0
         self._late_work: float | None = None  # None: work has no deadlines
 
@@ -98,13 +98,13 @@ class Telemetry(RuntimeTelemetry):
         """Add one step to each agent's ratio of served to total demand."""
         if outcome.arrived is not None and outcome.met is not None:
             self._has_queues = False
-            self._served = self._served + outcome.met
-            self._wanted = self._wanted + outcome.arrived
+            self._served += outcome.met
+            self._wanted += outcome.arrived
             return
         has_demand = outcome.demand > _RESIDUE * self._applied / self.decisions  # (N, R)
         served = np.divide(outcome.served, outcome.demand, out=np.zeros(has_demand.shape), where=has_demand)
-        self._served = self._served + served.sum(axis=1)
-        self._wanted = self._wanted + has_demand.sum(axis=1)
+        self._served += served.sum(axis=1)
+        self._wanted += has_demand.sum(axis=1)
 
     def on_time(self) -> float | None:
         """Return the fraction of work that has met its deadline so far, or None if work has no deadlines."""
@@ -115,10 +115,9 @@ class Telemetry(RuntimeTelemetry):
 
     def jain(self) -> float:
         """Return Jain's fairness index, computed from each agent's ratio of served to total demand."""
-        wanted = np.atleast_1d(self._wanted)  # (N,)
-        served = np.atleast_1d(self._served)  # (N,)
-        ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)
-        return float(jain_index(ratios[None], wanted[None] > 0.0)[0])
+        has_demand = self._wanted > 0.0  # (N,)
+        ratios = np.divide(self._served, self._wanted, out=np.ones(has_demand.shape), where=has_demand)
+        return float(jain_index(ratios[None], has_demand[None])[0])
 
     def summary(self, runtime: RuntimeSummary, got_least: Sequence[Shortfall] = ()) -> Summary:
         """Return a summary of all decisions so far."""
