@@ -42,10 +42,8 @@ class Evictor:
             return "its namespace has opted out of eviction"
         if (age := time.time() - parse_timestamp(meta["creationTimestamp"])) > MAX_POD_AGE:
             return f"it is already {age:.0f} s old according to this machine's clock"
-        if (
-            sum(time.monotonic() - when < 60.0 for when in self._eviction_times[namespace.name])
-            == MAX_EVICTIONS
-        ):
+        recent = sum(time.monotonic() - when < 60.0 for when in self._eviction_times[namespace.name])
+        if recent == MAX_EVICTIONS:
             return f"{MAX_EVICTIONS} pods of its namespace were evicted in the last minute"
         return ""
 

@@ -184,15 +184,13 @@ class ExcessMonitor:
                 return
         except PlantError as error:
             reason = f"it could not be evicted: {error}"
-        if not reason:
+        if reason:
+            self.incidents[f"a pod above its quota stayed in {namespace.name}"] += 1
+            _log.warning("%s. The pod keeps running because %s", event, reason)
+        else:
             self._evicted.add(meta["uid"])
-        self.incidents[
-            f"a pod above its quota {'stayed' if reason else 'was evicted'} in {namespace.name}"
-        ] += 1
-        _log.warning(
-            "%s",
-            f"{event}. The pod keeps running because {reason}" if reason else f"{event}, so it was evicted",
-        )
+            self.incidents[f"a pod above its quota was evicted in {namespace.name}"] += 1
+            _log.warning("%s, so it was evicted", event)
 
     def _is_excess(self, row: int, meta: Object, with_pod: np.ndarray) -> bool:
         """Return whether a new pod exceeds its namespace's quota and takes capacity from other namespaces.

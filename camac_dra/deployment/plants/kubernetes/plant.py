@@ -218,18 +218,11 @@ class KubernetesPlant(MeasuredPlant):
         self._bare |= {
             namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
         }
-        with_bare_pods = [
-            row
-            for row, namespace in enumerate(namespaces)
-            if namespace.active and namespace.name in self._bare
-        ]
-        quiet = [
-            row
-            for row in with_bare_pods
-            if time.time() - self._bare[namespaces[row].name][0] > BARE_POD_WINDOW
-        ]
-        for row in {*with_bare_pods} - {*rotate(quiet, self._turn)[1:]}:
-            namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
+        active = {namespace.name: namespace for namespace in namespaces if namespace.active}
+        names = [name for name in active if name in self._bare]
+        quiet = [name for name in names if time.time() - self._bare[name][0] > BARE_POD_WINDOW]
+        for name in {*names} - {*rotate(quiet, self._turn)[1:]}:
+            active[name].waiting.append(WaitingPods(self._bare[name][1], 1))
 
     def _check_ownership(self, namespaces: list[Namespace]) -> None:
         """Raise `PlantError` if another `deploy` run has set a namespace's quota since this one started."""
@@ -355,11 +348,8 @@ class KubernetesPlant(MeasuredPlant):
         while True:
             self._read_quotas(namespaces)
             left = deadline - time.monotonic()
-            if (
-                not any(map(self._is_pending, namespaces))
-                or left <= 0.0
-                or self._closed.wait(min(pause, left))
-            ):
+            is_settled = not any(map(self._is_pending, namespaces))
+            if is_settled or left <= 0.0 or self._closed.wait(min(pause, left)):
                 return
             pause *= 2.0
 

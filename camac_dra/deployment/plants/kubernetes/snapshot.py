@@ -121,7 +121,9 @@ class Snapshot:
             for reads in (rules, work):
                 in_parallel(lambda read: read(), reads)
             for namespace, kind, controller in self._active_controllers:
-                self._check_template(namespace, kind, controller)
+                meta, template = controller["metadata"], controller["spec"]["template"]
+                is_complete = meta["uid"] in self._complete
+                self._note_blind_spots(namespace, template, kind, meta, is_complete=is_complete)
                 self._add_waiting(namespace, kind, controller)
         self._active_controllers.clear()
         for namespace in self.namespaces:
@@ -167,7 +169,7 @@ class Snapshot:
                 namespace.held += size
                 self._held_by_node[pod["spec"].get("nodeName", "")] += size
             if is_charged(pod) and "deletionTimestamp" not in pod["metadata"]:
-                self._check_pod(namespace, pod)
+                self._note_blind_spots(namespace, pod, "pods", pod["metadata"])
                 if owner is not None:
                     self._live[owner] += 1
             if owner is not None:
@@ -220,21 +222,14 @@ class Snapshot:
         marked = WOKEN in meta.get("annotations", {})
         namespace.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
 
-    def _check_pod(self, namespace: Namespace, pod: Object) -> None:
-        gaps = missing_request_spots(
-            pod["spec"], self._newly_required_requests(namespace), namespace.defaults
-        )
-        for spot in (*blind_spots_of(pod, self._resources), *gaps):
-            namespace.blind_spots.setdefault(spot, f"pods/{pod['metadata']['name']}")
-
-    def _check_template(self, namespace: Namespace, kind: str, controller: Object) -> None:
-        meta = controller["metadata"]
-        template = controller["spec"]["template"]
-        spots = list(blind_spots_of(template, self._resources))
-        if meta["uid"] not in self._complete:
-            spots += missing_request_spots(
-                template["spec"], self._newly_required_requests(namespace), namespace.defaults
-            )
+    def _note_blind_spots(
+        self, namespace: Namespace, pod: Object, kind: str, meta: Object, *, is_complete: bool = False
+    ) -> None:
+        """Record those of a pod or template, with the object of this ``kind`` and ``meta`` as the example."""
+        spots = list(blind_spots_of(pod, self._resources))
+        if not is_complete:
+            required = self._newly_required_requests(namespace)
+            spots += missing_request_spots(pod["spec"], required, namespace.defaults)
         for spot in spots:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 

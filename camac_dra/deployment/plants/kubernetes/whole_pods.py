@@ -51,8 +51,8 @@ def compute_quotas(
     return ledger.quotas
 
 
-def rotate(rows: list[int], turn: int) -> list[int]:
-    """Return namespace indices rotated left by ``turn``, so that the namespaces take turns to go first."""
+def rotate[Key](rows: list[Key], turn: int) -> list[Key]:
+    """Return namespaces' indices or names rotated left by ``turn``, so that they take turns to go first."""
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
 

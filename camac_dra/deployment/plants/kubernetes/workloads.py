@@ -69,14 +69,12 @@ class Resources:
 
     def in_quota(self, quantities: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
         """Return the requests (R,) in a quota's ``hard`` or ``used``; ``cpu`` means ``requests.cpu``."""
-        specified = [
-            [quantities[key] for key in (f"requests.{name}", name) if key in quantities]
-            for name in self.names
-        ]
-        pairs = zip(self.names, specified, strict=True)
-        return np.array(
-            [min((_parse_quantity(text, name) for text in texts), default=missing) for name, texts in pairs]
-        )
+
+        def tightest(name: str) -> float:
+            texts = [quantities[key] for key in (f"requests.{name}", name) if key in quantities]
+            return min((_parse_quantity(text, name) for text in texts), default=missing)
+
+        return np.array([tightest(name) for name in self.names])
 
     def hard(self, quota: Quota, part: str) -> np.ndarray:
         """Return a quota's limits (R,), as in `Quota.hard`."""
@@ -182,20 +180,16 @@ def is_charged(pod: Object) -> bool:
         return False
     if "deletionTimestamp" not in meta:
         return True
-    return time.time() <= parse_timestamp(meta["deletionTimestamp"]) + meta.get(
-        "deletionGracePeriodSeconds", 0
-    )
+    grace = meta.get("deletionGracePeriodSeconds", 0)
+    return time.time() <= parse_timestamp(meta["deletionTimestamp"]) + grace
 
 
 def controller_of(pod: Object) -> str | None:
     """Return the uid of a pod's controller, or None unless it is one of the `CONTROLLERS`."""
-    owners = pod["metadata"].get("ownerReferences", ())
-    controllers = (
-        owner
-        for owner in owners
-        if owner.get("controller") and (owner["apiVersion"], owner["kind"]) in CONTROLLERS
-    )
-    return next((owner["uid"] for owner in controllers), None)
+    for owner in pod["metadata"].get("ownerReferences", ()):
+        if owner.get("controller") and (owner["apiVersion"], owner["kind"]) in CONTROLLERS:
+            return owner["uid"]
+    return None
 
 
 def wanted_pods(kind: str, controller: Object) -> int:
@@ -215,12 +209,10 @@ def wanted_pods(kind: str, controller: Object) -> int:
 
 def end_condition(status: Object) -> Object | None:
     """Return the first condition in a Job's status that marks it as finished, if there is one."""
-    endings = (
-        condition
-        for condition in status.get("conditions", ())
-        if condition["type"] in _JOB_ENDS and condition["status"] == "True"
-    )
-    return next(endings, None)
+    for condition in status.get("conditions", ()):
+        if condition["type"] in _JOB_ENDS and condition["status"] == "True":
+            return condition
+    return None
 
 
 def _wanted_by_job(spec: Object, status: Object) -> int:
