@@ -178,16 +178,13 @@ class Partners:
         pairs = pairs[pairs[:, 0] != pairs[:, 1]]
         both = np.unique(np.concatenate([pairs, pairs[:, ::-1]]), axis=0)
         ends = np.searchsorted(both[:, 0], np.arange(1, parties))
-        return cls(
-            protocol, [neighbors_of_party.tolist() for neighbors_of_party in np.split(both[:, 1], ends)]
-        )
+        return cls(protocol, [peers.tolist() for peers in np.split(both[:, 1], ends)])
 
     @property
     def is_single_round(self) -> bool:
         """Whether all processes read directly from each other, so that one exchange of data is enough."""
-        return self.protocol != "gossip" and all(
-            len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
-        )
+        others = len(self.neighbors) - 1
+        return self.protocol != "gossip" and all(len(peers) == others for peers in self.neighbors)
 
     def peers_to_read(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
         """Return the parties (processes) whose data ``party`` must read in the given round of communication.

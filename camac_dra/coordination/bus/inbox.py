@@ -177,11 +177,9 @@ class Inbox:
     def confirm(self, covered: Offsets | None) -> None:
         """Acknowledge the delivered messages up to the offsets ``covered``, or all of them if None."""
         for sender_session, stream in self._streams.items():
-            limit = (
-                stream.delivered
-                if covered is None
-                else min(stream.delivered, covered[DELIVERED].get(sender_session, 0))
-            )
+            limit = stream.delivered
+            if covered is not None:
+                limit = min(limit, covered[DELIVERED].get(sender_session, 0))
             if stream.confirmed < limit:
                 stream.confirmed = limit
                 self.unreported.add(sender_session)
@@ -237,13 +235,8 @@ def normalize_offsets(offsets: Any) -> Offsets:
         return {DELIVERED: {}, REJECTED: []}
     try:
         offsets = convert_offsets(offsets)
-        delivered = {
-            str(sender_session): int(offset) for sender_session, offset in offsets[DELIVERED].items()
-        }
-        returned = [
-            [str(sender_session), int(number), str(reason)]
-            for sender_session, number, reason in offsets[REJECTED]
-        ]
+        delivered = {str(session): int(offset) for session, offset in offsets[DELIVERED].items()}
+        returned = [[str(session), int(number), str(reason)] for session, number, reason in offsets[REJECTED]]
     except AttributeError, KeyError, TypeError, ValueError:
         raise BusArgumentError(
             f"marks: must be a value returned by bus.marks(agent_id), got {offsets!r}"

@@ -44,6 +44,7 @@ class RayTransport:
         it shuts Ray down.
         """
         self.client: BusClient
+        self.num_shards = len(actors)
         self._actors = list(actors)
         self._owner = owner
         self._started_ray = started_ray
@@ -52,11 +53,6 @@ class RayTransport:
         self._events = [threading.Event() for _ in actors]
         self._threads: list[threading.Thread] = []
         self._connection = RayConnection(self._interrupt)
-
-    @property
-    def num_shards(self) -> int:
-        """The number of shard actors."""
-        return len(self._actors)
 
     def start(self, client: BusClient) -> None:
         """Attach a client, and start the push and poll threads."""

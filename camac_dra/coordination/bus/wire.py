@@ -14,7 +14,7 @@ cluster. Messages that are read from disk are first checked to contain only plai
 """
 
 from collections import OrderedDict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -133,20 +133,17 @@ class TopicStore:
         An agent can move between processes, so its values may have come from different bus clients. If
         ``keep_client`` names a client, the values that came from that client are kept.
         """
-        topics = self._senders.pop(sender, OrderedDict())
-        if kept := OrderedDict(
-            (topic, value) for topic, value in topics.items() if value.client == keep_client
-        ):
-            self._senders[sender] = kept
+        self._keep(sender, lambda value: value.client == keep_client)
 
     def forget_client(self, client: str) -> None:
         """Drop every topic whose latest value came from the given client."""
-        for sender, topics in list(self._senders.items()):
-            self._senders[sender] = OrderedDict(
-                (topic, value) for topic, value in topics.items() if value.client != client
-            )
-            if not self._senders[sender]:
-                del self._senders[sender]
+        for sender in list(self._senders):
+            self._keep(sender, lambda value: value.client != client)
+
+    def _keep(self, sender: str, is_kept: Callable[[TopicValue], bool]) -> None:
+        topics = self._senders.pop(sender, OrderedDict())
+        if kept := OrderedDict((topic, value) for topic, value in topics.items() if is_kept(value)):
+            self._senders[sender] = kept
 
 
 @dataclass(slots=True)
