@@ -35,7 +35,7 @@ from camac_dra.apps.planning.inputs import EXAMPLES, Source, read_case, resolve_
 from camac_dra.apps.planning.learning import TRAINING_FRACTION
 from camac_dra.apps.planning.queues import Work, simulate_queues
 from camac_dra.apps.planning.rules import POOL, SHARING_RULES
-from camac_dra.apps.planning.simulators import PausableWork, round_up_capacity
+from camac_dra.apps.planning.simulators import PausableWork, round_up_capacity, service_level
 from camac_dra.utils.command_line import run_command
 
 CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # multiples of the mean demand
@@ -91,7 +91,7 @@ def backtest_capacity(name: str) -> list[dict[str, Any]]:
         cut = round(TRAINING_FRACTION * len(work.amounts))
         past = replace(work, amounts=work.amounts[:cut])
         last = replace(work, amounts=work.amounts[cut:])
-        standard = PausableWork(past, case.step_seconds).standard(99.0)
+        standard = service_level(PausableWork(past, case.step_seconds), 99.0)
         enough = round_up_capacity(
             required_capacity(past, SHARING_RULES[POOL].rule(past), standard).enough, whole=False
         )

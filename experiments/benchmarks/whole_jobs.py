@@ -26,7 +26,7 @@ from _commands import measure_command
 
 from camac_dra.apps.planning.capacity import Need
 from camac_dra.apps.planning.inputs import Source, read_case
-from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs
+from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs, service_level
 from camac_dra.tables import read_demand
 from camac_dra.utils.command_line import run_command
 
@@ -67,7 +67,7 @@ class Comparison:
 
 def search(simulator: Simulator) -> Search:
     """Find the capacity that one pool needs. Mean waits are unbounded, so both models share one target."""
-    standard = simulator.standard(IN_TIME)
+    standard = service_level(simulator, IN_TIME)
     started = time.process_time()
     need = simulator.need(simulator.pool, replace(standard, waits=standard.waits + np.inf))
     return Search(need, time.process_time() - started)

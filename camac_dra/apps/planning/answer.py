@@ -13,7 +13,7 @@ from camac_dra.apps.planning.learning import TRAINING_FRACTION
 from camac_dra.apps.planning.progress import StageProgress
 from camac_dra.apps.planning.queues import TINY, QueueOutcome, Work, simulate_queues
 from camac_dra.apps.planning.rules import SHARING_RULES
-from camac_dra.apps.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
+from camac_dra.apps.planning.simulators import PausableWork, Simulator, WholeJobs, service_level
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
@@ -154,8 +154,8 @@ def plan_resource(
     pausable = PausableWork(case.work[resource], case.step_seconds)
     simulator = WholeJobs(case.jobs[resource], case.quotas_guessed) if case.jobs else pausable
     needs, value_share_if_scarce = _compare_sharing_rules(pausable, question, progress)
-    standard = simulator.standard(question.in_time)
-    for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
+    standard = service_level(simulator, question.in_time)
+    for rule in (simulator.pool, simulator.fixed) if case.jobs else ():
         progress.begin("replaying whole jobs")
         needs[rule] = simulator.need(rule, standard)
     need = needs[simulator.pool]
@@ -222,7 +222,7 @@ def _compare_sharing_rules(
         progress.begin(f"simulating {factory.title}")
         rule = pausable.rule(name)
         if rule.identity not in by_identity:
-            need = pausable.need(name, pausable.standard(question.in_time))
+            need = pausable.need(name, service_level(pausable, question.in_time))
             done = simulate_queues(recent, rule, np.array([recent.mean_demand])).worth[0]
             by_identity[rule.identity] = need, float(done) / worth
         needs[name], value_share_if_scarce[name] = by_identity[rule.identity]
@@ -245,7 +245,7 @@ def _capacity_by_deadline(
         if other is simulator:
             capacities[name] = enough
         elif other is not None:
-            standard = other.standard(question.in_time)
+            standard = service_level(other, question.in_time)
             capacities[name] = other.recommended(other.need(other.pool, standard), standard)
     return capacities
 

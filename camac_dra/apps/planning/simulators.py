@@ -62,14 +62,6 @@ class PausableWork:
         """Return the share of all work that is on time at each capacity."""
         return share_in_time(self.work, self.rule(rule), capacities)
 
-    def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level that a capacity must meet.
-
-        ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the
-        current quotas by at most `extra_wait`.
-        """
-        return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
-
     def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
         return required_capacity(self.work, self.rule(rule), standard)
@@ -143,14 +135,6 @@ class WholeJobs:
         """Return the share of all work that is on time at each capacity."""
         return self.outcome(rule, capacities).total_in_time
 
-    def standard(self, in_time: float) -> ServiceLevel:
-        """Return the service level that a capacity must meet.
-
-        ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the
-        current quotas by at most `extra_wait`.
-        """
-        return ServiceLevel(in_time / 100.0, self.current_outcome.mean_waits[0] + self.extra_wait)
-
     def need(self, rule: str, standard: ServiceLevel) -> Need:
         """Return the capacity that a rule requires."""
         return required_job_capacity(self.jobs, standard, fixed=rule == self.fixed)
@@ -185,6 +169,15 @@ class WholeJobs:
 
 
 Simulator = PausableWork | WholeJobs
+
+
+def service_level(simulator: Simulator, in_time: float) -> ServiceLevel:
+    """Return the service level that a capacity must meet.
+
+    ``in_time`` per cent of the work must be on time. A team's mean wait may exceed its wait under the current
+    quotas by at most the simulator's ``extra_wait``.
+    """
+    return ServiceLevel(in_time / 100.0, simulator.current_outcome.mean_waits[0] + simulator.extra_wait)
 
 
 def round_up_capacity(units: float | None, whole: bool) -> float:
