@@ -75,7 +75,8 @@ class ResourcePlan:
     value_share_if_scarce: Mapping[str, float]  # on-time share of that demand's value at `scarce_capacity`
     current_outcome: QueueOutcome  # with the current quotas
     pooled_outcome: QueueOutcome  # with one pool of the recommended capacity
-    reduced_outcome: QueueOutcome  # with one pool of `reduced_capacity` units; shows the binding constraint
+    reduced_capacity: float  # slightly below the required capacity
+    reduced_outcome: QueueOutcome  # with one pool of that size; shows which target it would miss first
     saved: float | None  # annual savings
     cheapest: CheapestCapacity | None  # None unless both unit cost and late cost are given
 
@@ -88,22 +89,6 @@ class ResourcePlan:
     def peak(self) -> float:
         """Peak concurrent demand."""
         return self.simulator.peak
-
-    @property
-    def never_used(self) -> float:
-        """The amount by which current capacity exceeds peak demand, or 0 if it does not.
-
-        This much capacity would always be idle if the teams shared one pool.
-        """
-        return max(self.today - self.peak, 0.0)
-
-    @property
-    def reduced_capacity(self) -> float:
-        """A pool capacity slightly below the required capacity.
-
-        The report uses it to show which service-level target a smaller pool would miss first.
-        """
-        return _reduce_capacity(self.simulator, self.needs[self.simulator.pool])
 
     @property
     def compared_weeks(self) -> int:
@@ -164,6 +149,7 @@ def plan_resource(
     progress.begin("simulating the recommended pool")
     growth_percent = _DEFAULT_GROWTH if question.growth is None else question.growth
     saved = None if question.cost is None else (simulator.today - enough) * question.cost * periods_per_year
+    reduced_capacity = _reduce_capacity(simulator, need)
     return ResourcePlan(
         resource,
         pausable.work,
@@ -177,7 +163,8 @@ def plan_resource(
         value_share_if_scarce=value_share_if_scarce,
         current_outcome=simulator.current_outcome,
         pooled_outcome=simulator.outcome(simulator.pool, np.array([enough])),
-        reduced_outcome=simulator.outcome(simulator.pool, np.array([_reduce_capacity(simulator, need)])),
+        reduced_capacity=reduced_capacity,
+        reduced_outcome=simulator.outcome(simulator.pool, np.array([reduced_capacity])),
         saved=saved,
         cheapest=_find_cheapest_capacity(simulator, pausable.work.mean_demand, question, periods_per_year),
     )
@@ -196,14 +183,14 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
             f"--cost: does not apply, because {unit.name!r} is already an amount of money. Omit --cost, or "
             "select a different demand column with --amount COLUMN"
         )
-    if unit.period is not None:
-        return YEAR / unit.period
-    if case.steps_a_year is None:
+    if seconds := unit.period or case.step_seconds:
+        return YEAR / seconds
+    if not case.monthly:
         raise ConfigurationError(
             f"--cost: needs the length of a step to compute a yearly cost, because {unit.name!r} is consumed "
             "and billed per time step. Set the length with --step, such as --step 1h"
         )
-    return case.steps_a_year
+    return 12.0
 
 
 def _compare_sharing_rules(

@@ -71,13 +71,6 @@ class Case:
     scale: Mapping[str, float]  # by resource: factor from the table's amounts per step to units of work
     stepped: bool  # whether the rows can be binned at any step length, so that `init` needs --step
 
-    @property
-    def steps_a_year(self) -> float | None:
-        """Number of steps in a year; None if the step length is unknown."""
-        if self.step_seconds is None:
-            return 12.0 if self.monthly else None
-        return YEAR / self.step_seconds
-
     def is_money(self, resource: str) -> bool:
         """Whether a resource is money, for which a plan recommends a budget instead of a capacity."""
         return self.units[resource].measure is Measure.MONEY
@@ -312,12 +305,8 @@ def _build_work(
 ) -> Work:
     """Return the workload of the agents with any demand (T, N). Quotas default to the teams' peaks."""
     if quotas is None:
-        quotas = np.array(
-            [
-                resource_demand[:, workload.team == team].sum(axis=1).max()
-                for team in range(len(workload.teams))
-            ]
-        )
+        by_team = (resource_demand[:, workload.team == team] for team in range(len(workload.teams)))
+        quotas = np.array([amounts.sum(axis=1).max() for amounts in by_team])
     has_demand = resource_demand.any(axis=0)  # (N,)
     amounts = resource_demand if has_demand.all() else resource_demand[:, has_demand]
     return Work(
@@ -380,7 +369,7 @@ def _parse_per_agent(
         except ConfigurationError as error:
             raise ConfigurationError(f"{option}: {error}") from None
     if missing.any():
-        unset = " and ".join(sorted(names[int(missing.argmax())], key=len)[:1])
+        unset = min(names[int(missing.argmax())], key=len, default="")
         raise ConfigurationError(
             f"{option}: has no value for {unset!r}. Add '{unset}=VALUE' to the list, or end the list with "
             f"a default value. For example, '{text},1' uses 1 for every name that is not listed"

@@ -35,9 +35,7 @@ def build_finding(case: Case, result: ResourcePlan, question: Question, resource
         lead[:1].upper() + lead[1:],
         cautions(case, result, question),
         list(_key_figures(case, result, question)),
-        []
-        if case.is_money(result.resource)
-        else list(_sections(case, result, question, f"units_{resource_index}")),
+        list(_sections(case, result, question, f"units_{resource_index}")),
     )
 
 
@@ -60,6 +58,8 @@ def _key_figures(case: Case, result: ResourcePlan, question: Question) -> Iterat
 
 
 def _sections(case: Case, result: ResourcePlan, question: Question, picture: str) -> Iterator[PageSection]:
+    if case.is_money(result.resource):
+        return
     name = unit_name(case, result.resource)
     single_team = len(case.teams) == 1
     pool = result.needs[result.simulator.pool].needed or np.inf
@@ -90,13 +90,8 @@ def _curves(case: Case, result: ResourcePlan, picture: str) -> Curves:
     marks = [(result.enough, f"{format_number(result.enough)} enough", MAIN_SERIES)]
     # A mark further to the right would squeeze the curves against the left edge.
     if result.today <= _MAX_PLOTTED_MULTIPLE * result.enough:
-        marks.append(
-            (
-                result.today,
-                f"{format_number(result.today)} {'unshared' if case.quotas_guessed else 'today'}",
-                BASELINE_SERIES,
-            )
-        )
+        label = f"{format_number(result.today)} {'unshared' if case.quotas_guessed else 'today'}"
+        marks.append((result.today, label, BASELINE_SERIES))
     else:
         marks.append((2.0 * result.enough, format_number(2.0 * result.enough), OTHER_SERIES))
     num_points = _CURVE_POINTS if result.work.amounts.size < _LARGE_WORKLOAD else _CURVE_POINTS // 3

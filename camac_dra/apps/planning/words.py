@@ -76,11 +76,10 @@ def _capacity_headline(case: Case, result: ResourcePlan) -> tuple[list[str], str
             clause += f". Average demand is {mean}, so with {have} the queue keeps growing"
         need = "You need them all" if result.enough == result.today else f"You need {enough}"
         return [you_have, need], clause
-    if result.never_used > 0.0 and not result.current_outcome.waits.any():
+    if result.today > result.peak and not result.current_outcome.waits.any():
         all_units = f"{have} {unit_name(case, result.resource)}"
-        you_have = (
-            f"You have more than enough: {format_number(result.never_used)} of {all_units} are never used."
-        )
+        never_used = format_number(result.today - result.peak)
+        you_have = f"You have more than enough: {never_used} of {all_units} are never used."
     if result.saved is None:
         clause += ". No team waits noticeably longer"
     else:
@@ -207,10 +206,8 @@ def _service_order_note(case: Case, result: ResourcePlan) -> list[str]:
         SHARING_RULES[name].title.rpartition(", ")[2]: result.value_share_if_scarce[name]
         for name in _POOLED_RULES
     }
-    if (
-        result.scarce_capacity <= 0.0
-        or max(value_shares.values()) - min(value_shares.values()) <= _MIN_VALUE_GAP
-    ):
+    gap = max(value_shares.values()) - min(value_shares.values())
+    if result.scarce_capacity <= 0.0 or gap <= _MIN_VALUE_GAP:
         return []
     shares = ", ".join(f"{100.0 * share:.1f} % with {title}" for title, share in value_shares.items())
     if_pausable = " and jobs could be paused" if case.jobs else ""
@@ -296,7 +293,7 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
 
     If all work has the same value, the two value-based rules are omitted: they equal least slack first.
     """
-    left_out = () if _values_differ(result) else _POOLED_RULES[1:]
+    left_out = () if np.ptp(result.work.worth) > 0.0 else _POOLED_RULES[1:]
     needs = [(name, need) for name, need in result.needs.items() if name not in left_out]
     needs.sort(key=lambda need: (need[0] in SHARING_RULES, -(need[1].needed or np.inf)))
     # Beside whole jobs, pausable work has no second column: its standard differs, so it is not comparable.
@@ -306,8 +303,3 @@ def table_rows(result: ResourcePlan) -> list[list[str]]:
         else [TITLES[name], format_capacity(need.needed), format_capacity(need.enough)]
         for name, need in needs
     ]
-
-
-def _values_differ(result: ResourcePlan) -> bool:
-    """Return whether some agents' work is more valuable than other agents' work."""
-    return bool(np.ptp(result.work.worth) > 0.0)
