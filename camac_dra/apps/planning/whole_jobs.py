@@ -4,6 +4,7 @@ Axes: J jobs, K teams, W weeks, B capacities.
 """
 
 import math
+from bisect import bisect_left
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, cached_property
@@ -106,12 +107,8 @@ class Jobs:
 
     @cached_property
     def _team_pools(self) -> list[EasyScheduler]:
-        return [
-            EasyScheduler(
-                self.submit[members], self.runtime[members], self.limit[members], self.size[members]
-            )
-            for members in self._members
-        ]
+        columns = self.submit, self.runtime, self.limit, self.size
+        return [EasyScheduler(*(column[members] for column in columns)) for members in self._members]
 
     @cached_property
     def _cell(self) -> np.ndarray:
@@ -171,10 +168,8 @@ def required_job_capacity(jobs: Jobs, standard: ServiceLevel, *, fixed: bool = F
     if needed is None:
         return Need(None, None)
     lower_bound = min(max(needed, (1.0 - TINY) * standard.in_time * jobs.busiest_week), candidates[-1])
-    return Need(
-        needed,
-        _smallest_passing(candidates[candidates >= lower_bound], lambda capacity: targets_met(capacity)[1]),
-    )
+    enough = _smallest_passing(candidates[candidates >= lower_bound], lambda units: targets_met(units)[1])
+    return Need(needed, enough)
 
 
 def round_up_until_sufficient(
@@ -216,14 +211,7 @@ def _smallest_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -
     last = len(candidates) - 1
     if not passes(candidates[last]):
         return None
-    failing = -1
-    passing = last
-    while passing - failing > 1:
-        middle = (failing + passing) // 2
-        if passes(candidates[middle]):
-            passing = middle
-        else:
-            failing = middle
+    passing = len(candidates) - bisect_left(candidates[::-1], True, lo=1, key=lambda units: not passes(units))
     while True:
         neighbours = np.searchsorted(candidates, _NEIGHBOURS * candidates[passing]).clip(max=last)
         failures = (index for index in (*neighbours[::-1], passing) if not passes(candidates[index]))
