@@ -82,31 +82,28 @@ def plan_page(
     machines = _machines(schedule, axis, operations)
     ticks = axis.ticks()
     total_work, loads = workload(schedule)
-    return (
-        template_environment(__package__)
-        .get_template("plan.html")
-        .render(
-            title=printable(title),
-            summary=[printable(sentence) for sentence in summary],
-            notes=[printable(note) for note in notes],
-            warnings=[printable(warning) for warning in warnings],
-            total_work=total_work,
-            loads=loads,
-            num_orders=len(orders),
-            num_due_dates=shop.num_due_dates,
-            late=[orders[index] for index in np.argsort(-lateness, kind="stable") if lateness[index]],
-            has_weights=shop.weight is not None,
-            end=axis.texts(np.array([schedule.makespan]), ends=True)[0],
-            timeline=shop.timeline,
-            operations=operations,
-            machines=machines,
-            num_idle=len(shop.machines) - len(machines),
-            width=axis.width,
-            fits=axis.width == _PAGE_WIDTH,
-            ticks=[(float(axis.percent(np.array(time))), label) for time, label in ticks],
-            printed_tick=math.ceil(axis.width / _PAGE_WIDTH),
-            breaks=axis.percent(axis.breaks()).tolist(),
-        )
+    template = template_environment(__package__).get_template("plan.html")
+    return template.render(
+        title=printable(title),
+        summary=[printable(sentence) for sentence in summary],
+        notes=[printable(note) for note in notes],
+        warnings=[printable(warning) for warning in warnings],
+        total_work=total_work,
+        loads=loads,
+        num_orders=len(orders),
+        num_due_dates=shop.num_due_dates,
+        late=[orders[index] for index in np.argsort(-lateness, kind="stable") if lateness[index]],
+        has_weights=shop.weight is not None,
+        end=axis.texts(np.array([schedule.makespan]), ends=True)[0],
+        timeline=shop.timeline,
+        operations=operations,
+        machines=machines,
+        num_idle=len(shop.machines) - len(machines),
+        width=axis.width,
+        fits=axis.width == _PAGE_WIDTH,
+        ticks=[(float(axis.percent(np.array(time))), label) for time, label in ticks],
+        printed_tick=math.ceil(axis.width / _PAGE_WIDTH),
+        breaks=axis.percent(axis.breaks()).tolist(),
     )
 
 

@@ -190,9 +190,8 @@ class Watch:
             self._misses[start] += 1 if self._unchanged else UNCHANGED_PER_MISS
             if self._misses[start] >= MAX_MISSES * UNCHANGED_PER_MISS:
                 del self._misses[start]
-                pause = (
-                    min(2 * self._last_pause[start], MAX_PAUSE) if start in self._last_pause else FIRST_PAUSE
-                )
+                last = self._last_pause.get(start)
+                pause = FIRST_PAUSE if last is None else min(2 * last, MAX_PAUSE)
                 self._pause_left[start] = self._last_pause[start] = pause
         for start in self._last_pause:
             self.faults[describe(start)] = "is set aside and retried later, since the shop does not start it"
