@@ -102,9 +102,8 @@ class LivePrice:
         self._traced = traced
         # Only agents that observe slack need a price from the start; all others see 0 without a source.
         self.expected = traced and problem.observes_slack
-        late_cost = (min(problem.weights) if isinstance(problem.weights, list) else self._mean) * (
-            1.0 + problem.loss_cost
-        )
+        lowest_weight = min(problem.weights) if isinstance(problem.weights, list) else self._mean
+        late_cost = lowest_weight * (1.0 + problem.loss_cost)
         self._cap = _MAX_LATE_SHARE * late_cost if self.expected and self._on_weight_scale else np.inf
 
     def update(self, reading: np.ndarray | NoPrice | None) -> None:

@@ -163,9 +163,8 @@ class Channel:
                 version may be older than ``version``. Parties with no available message are omitted.
         """
         received = self._read(parties, version, until)
-        self._answered[
-            [party for party, (seen_version, _) in received.items() if seen_version >= version]
-        ] = True
+        timely = [party for party, (seen_version, _) in received.items() if seen_version >= version]
+        self._answered[timely] = True
         return self._without_losses(received)
 
     def skip(self, parties: np.ndarray) -> None:
@@ -319,9 +318,8 @@ class Exchange:
             yield
         self._merge(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
         missing = float((channel.steps[alive] < step).mean())
-        return self._demand[alive].sum(axis=0), CommunicationCost(
-            rounds, self._messages, self._bytes, missing
-        )
+        cost = CommunicationCost(rounds, self._messages, self._bytes, missing)
+        return self._demand[alive].sum(axis=0), cost
 
     def _publish(self, version: int) -> None:
         """Publish this step's demand: this process's own, and all that it has received from others."""

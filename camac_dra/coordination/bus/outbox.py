@@ -249,9 +249,8 @@ class Outbox:
         self._journal = journal
         self._lock = interrupt_safe(threading.Lock())  # guards ``queues``
         self._first = 1  # a new queue's first sequence number, above those of all dropped queues
-        self._dead_letters: dict[
-            tuple[str, str, int], tuple[str, RawEnvelope]
-        ] = {}  # keyed to avoid duplicates
+        # Keyed to avoid duplicates.
+        self._dead_letters: dict[tuple[str, str, int], tuple[str, RawEnvelope]] = {}
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:

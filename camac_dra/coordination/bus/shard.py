@@ -150,9 +150,7 @@ class Shard:
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
-        self._adopters = {
-            sender_session: adopter for sender_session, adopter in self._adopters.items() if adopter != client
-        }
+        self._adopters = {dead: adopter for dead, adopter in self._adopters.items() if adopter != client}
         for recipient in self._recipients.values():
             recipient.senders.pop(client, None)
             if recipient.host == client:
@@ -256,9 +254,8 @@ class Shard:
             self._recipient(name)
         for ack in upload.acks:
             if self._recipient(ack.recipient).host == client:
-                self._pending_download(
-                    self._adopters.get(ack.sender_session, ack.sender_session)
-                ).acks.append(ack)
+                sender = self._adopters.get(ack.sender_session, ack.sender_session)
+                self._pending_download(sender).acks.append(ack)
         for segment in upload.segments:
             if segment.run.sender_session != client:
                 self._adopters[segment.run.sender_session] = client
