@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from camac_dra.environment.scenarios.job_shop.disjunctive_graph import Operations
 from camac_dra.environment.scenarios.job_shop.events import options_table
 from camac_dra.environment.scenarios.job_shop.order_book.annealing import (
     ENTRY,
@@ -96,10 +97,11 @@ def _simulate(shop: Shop, sequence: np.ndarray) -> tuple[np.ndarray, _State]:
 
 def _tabu_search(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: int) -> np.ndarray:
     options = np.sort(sequence)  # (P,) by order, and then by route
-    operations = shop.order[options], shop.machine[options], shop.time[options], state.ready, state.free
-    best = tabu_search(*operations, options.searchsorted(sequence), moves, seed)
-    _, start = shift_left(*operations, best)
-    return options[np.lexsort((start + shop.time[options], start))]
+    time = shop.time[options]
+    operations = Operations(shop.order[options], shop.machine[options], time, state.ready, state.free)
+    best = tabu_search(operations, options.searchsorted(sequence), moves, seed)
+    _, start = shift_left(operations, best)
+    return options[np.lexsort((start + time, start))]
 
 
 def _anneal(shop: Shop, sequence: np.ndarray, state: _State, moves: int, seed: int) -> np.ndarray:

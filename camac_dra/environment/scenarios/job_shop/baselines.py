@@ -8,6 +8,7 @@ import numpy as np
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.scenarios.dispatching import DispatchingRule
+from camac_dra.environment.scenarios.job_shop.disjunctive_graph import Operations
 from camac_dra.environment.scenarios.job_shop.tabu_search import shift_left, tabu_search
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -66,9 +67,9 @@ class TabuPlanner(Heuristic):
         is_open = _is_open(floor["begun"][index], floor["length"][index], ranks.shape[1])
         order = np.nonzero(is_open)[0]
         machine, time = floor["route"][index][is_open], floor["times"][index][is_open]
-        shop = order, machine, time, floor["ready"][index], floor["free"][index]
+        shop = Operations(order, machine, time, floor["ready"][index], floor["free"][index])
         sequence = tabu_search(
-            *shop,
+            shop,
             sequence=np.argsort(ranks[is_open]) if step else None,
             moves=self._settings.replanning_moves if step else self._settings.tabu_moves,
             seed=step,
@@ -76,7 +77,7 @@ class TabuPlanner(Heuristic):
         if self._settings.sigma:  # the gaps are only expected, so filling one may delay the critical path
             ranks[is_open] = np.argsort(sequence)
         else:
-            ranks[is_open], _ = shift_left(*shop, sequence)
+            ranks[is_open], _ = shift_left(shop, sequence)
 
 
 def _is_open(begun: np.ndarray, length: np.ndarray, width: int) -> np.ndarray:

@@ -13,8 +13,8 @@ class Operations(NamedTuple):
     """The J operations to schedule, sorted by order and then by position in the route."""
 
     order: np.ndarray  # (J,)
-    machine: np.ndarray  # (J,)
-    time: np.ndarray  # (J,)
+    machine: np.ndarray  # (J,) an order may revisit a machine
+    time: np.ndarray  # (J,) processing times, which may be 0
     order_ready: np.ndarray  # (N,) release times
     machine_ready: np.ndarray  # (M,) release times
 

@@ -41,27 +41,14 @@ class _Search(NamedTuple):
     tolerance: float  # times that differ by no more than this are equal
 
 
-def tabu_search(
-    order: np.ndarray,
-    machine: np.ndarray,
-    time: np.ndarray,
-    order_ready: np.ndarray,
-    machine_ready: np.ndarray,
-    sequence: np.ndarray | None,
-    moves: int,
-    seed: int = 0,
-) -> np.ndarray:
+def tabu_search(shop: Operations, sequence: np.ndarray | None, moves: int, seed: int = 0) -> np.ndarray:
     """Return the best sequence (J,) found, whose last operation ends no later than that of the initial one.
 
     A sequence lists the operations in topological order, and each starts as soon as its order and its machine
     are free. The result depends only on the arguments, and not on the unit of time.
 
     Args:
-        order: (J,) the order of each operation. Operations are sorted by order, then by route position.
-        machine: (J,) the machine of each operation. An order may revisit a machine.
-        time: (J,) processing times, which may be 0.
-        order_ready: (N,) release times of the orders.
-        machine_ready: (M,) release times of the machines.
+        shop: the operations, and the release times of their orders and machines.
         sequence: (J,) a feasible initial sequence, or None to dispatch by most work remaining.
         moves: the budget. The search stops earlier if it reaches a lower bound.
         seed: the seed of all random choices.
@@ -69,22 +56,17 @@ def tabu_search(
     Raises:
         OutOfTimeError: the enclosing `time_limit` expired.
     """
-    if len(time) <= 1:
-        return np.arange(len(time))
-    shop = Operations(
-        dense(order, np.int64),
-        dense(machine, np.int64),
-        dense(time),
-        dense(order_ready),
-        dense(machine_ready),
-    )
+    size = len(shop.time)
+    if size <= 1:
+        return np.arange(size)
+    shop = Operations(dense(shop.order, np.int64), dense(shop.machine, np.int64), *map(dense, shop[2:]))
     bound = _lower_bound(shop)
     tolerance = RELATIVE_TOLERANCE * abs(bound)
     if sequence is None:
         sequence = _most_work_remaining(shop, tolerance)
     search = _Search(
         best_sequence=np.array(sequence, np.int64),
-        path=np.zeros(len(time), NODE),
+        path=np.zeros(size, NODE),
         tabu=np.zeros((MAX_TENURE, 3), np.int64),
         target=bound + tolerance,
         tolerance=tolerance,
@@ -93,19 +75,12 @@ def tabu_search(
     return search.best_sequence
 
 
-def shift_left(
-    order: np.ndarray,
-    machine: np.ndarray,
-    time: np.ndarray,
-    order_ready: np.ndarray,
-    machine_ready: np.ndarray,
-    sequence: np.ndarray,
-) -> tuple[np.ndarray, np.ndarray]:
+def shift_left(shop: Operations, sequence: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Move each operation to the first idle gap that fits; return its position on its machine and its start.
 
-    The arguments are those of `tabu_search`. The result is an active schedule, in which no operation starts
-    later than under ``sequence``.
+    The result is an active schedule, in which no operation starts later than under ``sequence``.
     """
+    order, machine, time, order_ready, machine_ready = shop
     tolerance = RELATIVE_TOLERANCE * time.max(initial=0.0)
     start, end = np.zeros((2, len(time)))
     order_ready = order_ready.astype(float)

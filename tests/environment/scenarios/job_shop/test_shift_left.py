@@ -4,6 +4,7 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.scenarios.job_shop import baselines
+from camac_dra.environment.scenarios.job_shop.disjunctive_graph import Operations
 from camac_dra.environment.scenarios.job_shop.tabu_search import shift_left
 from camac_dra.training.evaluation.episodes import evaluate
 from tests.environment.scenarios.job_shop.test_dynamics import awkward_orders, problem
@@ -18,13 +19,13 @@ def with_and_without_shifting(shops, monkeypatch):
 @pytest.mark.parametrize(("time", "positions"), [(0.1 + 0.2, [0, 1, 0]), (0.31, [0, 0, 1])])
 def test_an_operation_moves_only_into_a_gap_that_fits(time, positions):
     order, machine = np.array([0, 0, 1]), np.array([0, 1, 1])
-    shop = order, machine, np.array([0.3, 1.0, time]), np.zeros(2), np.zeros(2)
-    assert shift_left(*shop, np.arange(3))[0].tolist() == positions
+    shop = Operations(order, machine, np.array([0.3, 1.0, time]), np.zeros(2), np.zeros(2))
+    assert shift_left(shop, np.arange(3))[0].tolist() == positions
 
 
 def test_operations_within_one_instant_keep_their_sequence():
     zeros = np.zeros(3, int)
-    assert shift_left(zeros, zeros, *np.zeros((3, 3)), np.arange(3))[0].tolist() == [0, 1, 2]
+    assert shift_left(Operations(zeros, zeros, *np.zeros((3, 3))), np.arange(3))[0].tolist() == [0, 1, 2]
 
 
 @pytest.mark.slow
