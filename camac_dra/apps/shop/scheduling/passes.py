@@ -117,7 +117,7 @@ def _play_job_shop(
     world = plain_auctions.open_shops([plain] * count, [shop.time] * count, 0.0, *size)
     while (bidding := world["bidding"]).any():
         values = bids(world, describe(plain_auctions.view_of(world), bidding), bidding)
-        world = plain_auctions.run_to_next_auction(world, _highest_bidders(world, values), min_bidders=2)
+        plain_auctions.run_in_place(world, _highest_bidders(world, values), min_bidders=2)
     return world
 
 

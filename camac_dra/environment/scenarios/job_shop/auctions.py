@@ -17,7 +17,6 @@ from camac_dra.environment.scenarios.job_shop.events import (
     IDLE,
     Floor,
     advance,
-    copied,
     next_options,
     open_floor,
     start_operation,
@@ -59,19 +58,12 @@ def view_of(world: World) -> ShopView:
     )
 
 
-def run_to_next_auction(world: World, winners: np.ndarray, min_bidders: int) -> World:
-    """Give the ``winners`` (B, N) their machines, and return the floor at the next auction, or at the end.
+def run_in_place(world: World, winners: np.ndarray, min_bidders: int) -> None:
+    """Give the ``winners`` (B, N) their machines, and advance ``world`` to the next auction, or to the end.
 
     With ``min_bidders`` 2, an order without a rival starts at once; with 1, it has to bid. The winners must
     be bidders, at most one per machine. Even without any, the shop advances.
     """
-    world = copied(world, "bidding")
-    run_in_place(world, winners, min_bidders)
-    return world
-
-
-def run_in_place(world: World, winners: np.ndarray, min_bidders: int) -> None:
-    """Like `run_to_next_auction`, but overwrite ``world``."""
     auctions = np.empty(world["free"].shape[1], _AUCTION)
     _run_shops(Floor.of(world), world["bidding"], winners, auctions, min_bidders)
 

@@ -105,11 +105,7 @@ def open_floor(
     by_order, by_machine, by_option = (world[name].shape for name in ("ready", "free", "options"))
     releases = [np.zeros(len(shop.orders)) if shop.release is None else shop.release for shop in shops]
     release = padded(releases, num_orders, np.inf)
-    missing = np.empty(0)
-    available = padded(
-        [missing if shop.available is None else shop.available for shop in shops], num_machines, 0.0
-    )
-    families = [missing if shop.machine_family is None else shop.machine_family for shop in shops]
+    available = padded([shop.available for shop in shops], num_machines, 0.0)
     world |= {
         "mean": np.array([shop.time.mean() or 1.0 for shop in shops]),
         "sigma": np.full(len(shops), sigma, float),
@@ -122,7 +118,7 @@ def open_floor(
         "current": np.zeros(by_order, np.int64),
         "holder": np.where(available > 0.0, UNAVAILABLE, IDLE),
         "available": available,
-        "family": padded(families, num_machines, NO_FAMILY).astype(np.int64),
+        "family": padded([shop.machine_family for shop in shops], num_machines, NO_FAMILY).astype(np.int64),
         "changed": np.zeros(by_machine, bool),
         "starts": np.zeros(world["times"].shape),
         "chosen": np.zeros(by_option, bool),
@@ -130,16 +126,17 @@ def open_floor(
         "real_times": padded(real_times, by_option[1], 0.0),
         "real_ready": np.zeros(by_order),
     }
-    running = padded([missing if shop.running is None else shop.running for shop in shops], by_option[1], 0.0)
+    running = padded([shop.running for shop in shops], by_option[1], 0.0)
     _open_shops(Floor.of(world), running > 0.0)
     return world
 
 
-def padded(rows: Sequence[np.ndarray], width: int, fill: float) -> np.ndarray:
-    """Stack B ``rows`` of different lengths into a table (B, width) of floats."""
+def padded(rows: Sequence[np.ndarray | None], width: int, fill: float) -> np.ndarray:
+    """Stack B ``rows`` of different lengths into a table (B, width) of floats. None is an empty row."""
     table = np.full((len(rows), width), fill, float)
     for line, row in zip(table, rows, strict=True):
-        line[: len(row)] = row
+        if row is not None:
+            line[: len(row)] = row
     return table
 
 

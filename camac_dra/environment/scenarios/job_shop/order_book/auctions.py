@@ -49,13 +49,10 @@ def open_book(shops: Sequence[Shop], real_times: Sequence[np.ndarray], sigma: fl
     num_orders = max(len(shop.orders) for shop in shops)
     num_machines = max(len(shop.machines) for shop in shops)
     world = events.open_floor(shops, real_times, sigma, num_orders, num_machines)
-    missing = np.empty(0)
-    weights = [missing if shop.due is None or shop.weight is None else shop.weight for shop in shops]
+    weights = [None if shop.due is None else shop.weight for shop in shops]
     world |= {
         "has_due_dates": np.array([shop.due is not None for shop in shops]),
-        "due": events.padded(
-            [missing if shop.due is None else shop.due for shop in shops], num_orders, np.inf
-        ),
+        "due": events.padded([shop.due for shop in shops], num_orders, np.inf),
         "weight": events.padded(weights, num_orders, 1.0),
         "forecast": np.zeros((len(shops), num_orders)),
         "auction": np.zeros(len(shops), AUCTION),
