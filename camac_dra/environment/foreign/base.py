@@ -5,20 +5,19 @@ Axes: B parallel environments, N agents.
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Hashable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.foreign.action_parts import MixedSpace
-from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
 from camac_dra.environment.foreign.conflicts import ClaimSettings
 from camac_dra.environment.foreign.info_metrics import InfoMetrics
 from camac_dra.environment.foreign.spaces import CommonSpaces, action_bounds
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.customisation import signature_of
-from camac_dra.utils.errors import ActionError, CheckpointError
+from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError
 
 NO_SEED = -1  # in place of an episode's seed before the first reset
 NUMBERED = "(numbered)"
@@ -26,6 +25,10 @@ EPISODES_LOST = (
     "replaying the saved seeds and actions gave different observations, so the episodes cannot "
     "be restored. Unless its code or data have changed, derive its randomness from the seed passed to reset()"
 )
+
+# A function in ``environment.baselines`` maps the unwrapped environment and the observations by agent to
+# actions by agent. It also receives the infos if it has a parameter named ``infos``.
+Baseline = Callable[..., Mapping[Hashable, Any]]
 
 
 class ThirdPartyEnvironment(ABC):
@@ -192,6 +195,18 @@ class ThirdPartyEnvironment(ABC):
                 f"{np.min(low)} to {np.max(high)}, got {submitted[tuple(where)]}"
             )
         return numbers if is_real else numbers.astype(space.dtype)
+
+
+def baseline_actions(name: str, baseline: Baseline, env: Any, observations: Any, infos: Any) -> Any:
+    """Return a baseline's result, unchecked, or raise `ConfigurationError` with its ``name`` if it fails."""
+    arguments = {"infos": infos} if "infos" in signature_of(baseline).parameters else {}
+    try:
+        return baseline(env, observations, **arguments)
+    except Exception as error:  # user code can raise anything
+        raise ConfigurationError(
+            f"baseline {name!r} raised {type(error).__name__}: {error}. A baseline must take "
+            "(env, observations) and return a mapping from agents to actions"
+        ) from error
 
 
 def group_of(agent_id: str) -> str:

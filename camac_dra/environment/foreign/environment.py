@@ -12,8 +12,13 @@ import numpy as np
 
 from camac_dra.environment.finite import all_finite
 from camac_dra.environment.foreign.actions import fit_action
-from camac_dra.environment.foreign.base import EPISODES_LOST, NO_SEED, ThirdPartyEnvironment, draw_seed
-from camac_dra.environment.foreign.baselines import Baseline
+from camac_dra.environment.foreign.base import (
+    EPISODES_LOST,
+    NO_SEED,
+    Baseline,
+    ThirdPartyEnvironment,
+    draw_seed,
+)
 from camac_dra.environment.foreign.checked import Transition
 from camac_dra.environment.foreign.instance import Recipe
 from camac_dra.environment.foreign.pool import AnyInstance, InstancePool

@@ -8,8 +8,7 @@ from weakref import WeakSet
 
 import numpy as np
 
-from camac_dra.environment.foreign.base import render_picture
-from camac_dra.environment.foreign.baselines import Baseline, baseline_actions
+from camac_dra.environment.foreign.base import Baseline, baseline_actions, render_picture
 from camac_dra.environment.foreign.checked import (
     SETTING,
     CheckedEnvironment,

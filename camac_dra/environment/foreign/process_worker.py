@@ -11,7 +11,7 @@ import cloudpickle
 import numpy as np
 import psutil
 
-from camac_dra.environment.foreign.baselines import Baseline
+from camac_dra.environment.foreign.base import Baseline
 from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.instance import Instance, Recipe
 from camac_dra.environment.foreign.values import describe_value, to_real_array

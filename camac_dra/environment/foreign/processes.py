@@ -16,7 +16,7 @@ import cloudpickle
 import numpy as np
 
 from camac_dra.environment.foreign import process_worker
-from camac_dra.environment.foreign.baselines import Baseline
+from camac_dra.environment.foreign.base import Baseline
 from camac_dra.environment.foreign.checked import SETTING
 from camac_dra.environment.foreign.instance import Recipe
 from camac_dra.environment.foreign.spaces import CommonSpaces
