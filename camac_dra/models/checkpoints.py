@@ -20,6 +20,7 @@ import logging
 import math
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from copy import deepcopy
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -431,13 +432,11 @@ def best_checkpoint_in(folder: Path) -> Manifest | None:
 
     Ties go to the latest checkpoint. Checkpoints with an unreadable manifest are skipped.
     """
-    scored = []
+    manifests = []
     for path in checkpoints_in(folder):
-        try:
-            manifest = read_manifest(path)
-        except CheckpointError:
-            continue
-        scored += [manifest] if manifest.score is not None else []
+        with suppress(CheckpointError):
+            manifests.append(read_manifest(path))
+    scored = [manifest for manifest in manifests if manifest.score is not None]
     return max(reversed(scored), key=lambda manifest: manifest.score or 0.0, default=None)
 
 

@@ -114,13 +114,12 @@ class CategoricalDistribution(ActionDistribution):
         threshold = torch.rand(total.shape, generator=generator) * total
         position = (cumulative <= threshold[:, None]).sum(1)  # (D, rows)
         actions = torch.minimum(position, self.head.last)  # rounding may point one past the end
-        return self._to_action_shape(actions), self._reduce_components(
-            probabilities.gather(1, actions[:, None])[:, 0].log()
-        )
+        log_probs = probabilities.gather(1, actions[:, None])[:, 0].log()
+        return self.head.to_action_shape(actions), self._reduce_components(log_probs)
 
     def mode(self) -> torch.Tensor:
         """Return the most likely category of each component; ties go to the lowest index."""
-        return self._to_action_shape(self.logits.argmax(1))
+        return self.head.to_action_shape(self.logits.argmax(1))
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
         """Return the sum of the components' log-probabilities."""
@@ -130,10 +129,6 @@ class CategoricalDistribution(ActionDistribution):
     def entropy(self) -> torch.Tensor:
         """Return the sum of the components' entropies."""
         return -(self.log_probabilities.exp() * self.log_probabilities).sum((0, 1))
-
-    def _to_action_shape(self, components: torch.Tensor) -> torch.Tensor:
-        """Reshape per-component actions (D, rows) to (rows, *action_shape)."""
-        return components[0] if self.head.scalar else components.t()
 
     def _reduce_components(self, log_probs: torch.Tensor) -> torch.Tensor:
         """Sum the components' log-probabilities (D, rows) to (rows,); (rows, D) if ``by_component``."""
@@ -156,6 +151,10 @@ class CategoricalHead(ActionHead):
     def distribution(self, inputs: torch.Tensor) -> CategoricalDistribution:
         """Return categorical distributions whose logits are ``inputs`` (D * W, rows)."""
         return CategoricalDistribution(self, inputs)
+
+    def to_action_shape(self, components: torch.Tensor) -> torch.Tensor:
+        """Reshape per-component actions (D, rows) to (rows, *action_shape)."""
+        return components[0] if self.scalar else components.t()
 
     def mask_of(self, env_mask: Any) -> np.ndarray:
         """Convert an environment's action mask to a flat boolean array (D * W,)."""
@@ -394,20 +393,18 @@ class DeterministicLevelHead(CategoricalHead):
 
     def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:  # type: ignore[override]
         """Return a deterministic distribution over the levels for ``inputs`` (D, rows)."""
-        return self._from_levels(self._levels(inputs))
+        return DeterministicDistribution(self.to_action_shape(self._levels(inputs)))
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> DeterministicDistribution:
         """Return a deterministic distribution that picks the valid level nearest to the network's choice."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
-        return self._from_levels(distance.masked_fill(impossible, self.width).argmin(1))
+        nearest = distance.masked_fill(impossible, self.width).argmin(1)
+        return DeterministicDistribution(self.to_action_shape(nearest))
 
     def _levels(self, inputs: torch.Tensor) -> torch.Tensor:
         """Convert ``inputs`` (D, rows) to integer levels (D, rows)."""
         return (self.last * torch.sigmoid(inputs)).round().long()
-
-    def _from_levels(self, levels: torch.Tensor) -> DeterministicDistribution:
-        return DeterministicDistribution(levels[0] if self.scalar else levels.t())
 
 
 class DeterministicBoxHead(GaussianHead):

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.environment.foreign.action_parts import CONTAINERS, entries
 from camac_dra.utils.errors import ConfigurationError
 
 _ARRAYS = (spaces.Box, spaces.MultiBinary)
@@ -98,18 +99,14 @@ def flatten_observation(agent: Hashable, space: Any, observation: Any, path: str
         return numbers.ravel()
     if isinstance(space, _CHOICES):
         return _one_hot(agent, space, observation, path)
-    if isinstance(space, spaces.Dict | spaces.Tuple):
+    if isinstance(space, CONTAINERS):
         if _is_sequence(observation) and len(observation) > len(space.spaces):  # such as the flat vector
             raise _observation_error(agent, path, f"have {len(space.spaces)} parts", observation)
-        parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
-        return np.concatenate(
-            [
-                flatten_observation(
-                    agent, subspace, get_observation_part(agent, observation, key, path), f"{path}[{key!r}]"
-                )
-                for key, subspace in parts
-            ]
-        )
+        parts = []
+        for key, subspace in entries(space):
+            part = get_observation_part(agent, observation, key, path)
+            parts.append(flatten_observation(agent, subspace, part, f"{path}[{key!r}]"))
+        return np.concatenate(parts)
     try:
         if isinstance(space, spaces.Text):
             return _character_indices(space, observation)

@@ -249,4 +249,4 @@ class EpsilonGreedyDistribution(CategoricalDistribution):
             order = self._possible.cumsum(1) - 1  # (D, W, rows)
             drawn = ((order == drawn[:, None]) & self._possible).int().argmax(1)
         actions = torch.where(explore_draw < self._epsilon, drawn, best)
-        return self._to_action_shape(actions), self._reduce_components(torch.zeros(best.shape))
+        return self.head.to_action_shape(actions), self._reduce_components(torch.zeros(best.shape))

@@ -1,14 +1,12 @@
 """Export metrics as data files and HTML reports (``MetricsExporter``) or as plots (``Visualizer``)."""
 
-from __future__ import annotations
-
 import csv
 import io
 import math
 import re
 from collections.abc import Iterator, Mapping
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import numpy as np
 
@@ -30,9 +28,6 @@ from camac_dra.utils.reporting.drawing import (
     save_figure,
 )
 from camac_dra.utils.reporting.page import Finding, Line, Page, PageSection, PageTable, format_compact
-
-if TYPE_CHECKING:
-    pass
 
 FORMATS = ("json", "csv", "hdf5", "html")
 STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}

@@ -8,7 +8,7 @@ import numpy as np
 
 from camac_dra.environment.scenarios.smart_grid.prices import SECTION
 from camac_dra.environment.scenarios.smart_grid.session_table import SessionTable, read_whole_stays
-from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config, is_within
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
@@ -70,14 +70,9 @@ def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: 
 
 def _with_values(config: Config, values: dict[str, Any], fixed: Collection[str] = ()) -> Config:
     for path, value in values.items():
-        if not _is_among(path, fixed):
+        if not any(is_within(setting, path) for setting in fixed):
             config = config.with_value(path, value)
     return config
-
-
-def _is_among(path: str, settings: Collection[str]) -> bool:
-    """Return whether ``settings`` name the setting at ``path``, or one of its entries."""
-    return any(f"{setting}.".startswith(f"{path}.") for setting in settings)
 
 
 def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: bool) -> Config:
@@ -97,7 +92,7 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
     site, station = _peak_power(table)
     station = max(station, build_config("smart_grid").value_at(f"{_STATION_LIMIT}.power"))
     for path, subject, power in ((_SITE_LIMIT, "the site", site), (_STATION_LIMIT, "a station", station)):
-        if not _is_among(path, kept):
+        if not any(is_within(setting, path) for setting in kept):
             sizes[path] = {"power": float(math.ceil(max(power, station)))}
             warn_once(
                 f"--data: {subject} is assumed to have {sizes[path]['power']:g} kW, enough to charge every "
