@@ -215,9 +215,8 @@ class SquashedGaussianDistribution(ActionDistribution):
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
         """Sample and squash actions. Gradients flow through both the actions and their log-probabilities."""
         unsquashed, log_prob = self.unsquashed.sample(generator)  # (rows, D), (rows,)
-        slope = 2.0 * (
-            math.log(2.0) - unsquashed - functional.softplus(-2.0 * unsquashed)
-        )  # log(1 - tanh(x)^2)
+        # This is log(1 - tanh(x)^2).
+        slope = 2.0 * (math.log(2.0) - unsquashed - functional.softplus(-2.0 * unsquashed))
         return unsquashed.tanh(), log_prob - slope.sum(1)
 
     def mode(self) -> torch.Tensor:

@@ -340,9 +340,8 @@ def warn_unused_settings(config: Config) -> None:
     """Warn if a custom network ignores a changed ``model.hidden_sizes`` or ``model.activation``."""
     model = config.model
     layers = model.with_value("type", model.network)
-    if (
-        not has_network_class(layers) or config.training.critic == "centralized"
-    ):  # a centralised critic uses them
+    # A centralised critic uses them.
+    if not has_network_class(layers) or config.training.critic == "centralized":
         return
     network_class = _network_class(layers, "model.type" if model.body is None else "model.body")
     accepted = signature_of(network_class).parameters

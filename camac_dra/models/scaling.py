@@ -18,9 +18,8 @@ from torch import nn
 
 from camac_dra.utils.errors import TrainingDivergedError
 
-ROUNDING_TOLERANCE = (
-    2.0**-22
-)  # relative to the mean; a smaller standard deviation is float32's rounding error
+# Relative to the mean. A smaller standard deviation is float32's rounding error.
+ROUNDING_TOLERANCE = 2.0**-22
 _MIN_STD = 2.0**-126  # the smallest normal float32, whose reciprocal is still finite
 _MAX_EXACT = 2.0**24  # beyond it, float32's rounding errors exceed 1
 PRETRAINED_COUNT = 10_000  # pseudo-count, in rows, given to the scaling of a pretrained network

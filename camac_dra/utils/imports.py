@@ -76,9 +76,8 @@ def portable_path(code: Callable[..., Any]) -> str:
         module = getattr(sys.modules["__main__"].__spec__, "name", "__main__")  # its own with python -m
         return ScriptPath.of(f"{module}.{path.removeprefix(SCRIPT)}", code)
     name = re.sub(r"\W", "", getattr(getattr(code, "func", code), "__name__", type(code).__name__))
-    return ScriptPath.of(
-        _assigned_path(code) or f"{SCRIPT}_local.{name}", code
-    )  # which nothing importable has
+    # Nothing importable has the fallback's path.
+    return ScriptPath.of(_assigned_path(code) or f"{SCRIPT}_local.{name}", code)
 
 
 def _assigned_path(code: Callable[..., Any]) -> str | None:

@@ -36,11 +36,8 @@ from camac_dra.utils.errors import ConfigurationError
 
 SETTING = "environment.factory"
 _METHODS = ("reset", "step", "observation_space", "action_space")  # of a ParallelEnv
-_CHECKING_WRAPPERS = (
-    "OrderEnforcingWrapper",
-    "AssertOutOfBoundsWrapper",
-    "ClipOutOfBoundsWrapper",
-)  # PettingZoo's
+# PettingZoo's wrappers
+_CHECKING_WRAPPERS = ("OrderEnforcingWrapper", "AssertOutOfBoundsWrapper", "ClipOutOfBoundsWrapper")
 _RESULT_FIELDS = {
     "reset": ("observations", "infos"),
     "step": ("observations", "rewards", "terminations", "truncations", "infos"),

@@ -242,9 +242,8 @@ class Edge(Dynamics):
             self._log_demand = DEMAND_CORRELATION * self._log_demand + noise
         positions = (self.users + self._offsets).reshape(-1, 2)
         metres, nearest = self._tree.query(positions, k=self.num_choices)
-        distance = (
-            metres.reshape(*self._log_demand.shape, -1) / self.settings.reach
-        )  # (B, N, L), nearest first
+        # (B, N, L), nearest first
+        distance = metres.reshape(*self._log_demand.shape, -1) / self.settings.reach
         mean = self.settings.load * self._capacity.sum(axis=1, keepdims=True) / self.num_agents
         return {
             "server": nearest.reshape(distance.shape) % self.num_resources,

@@ -250,9 +250,8 @@ class Iot(Dynamics):
         if time:
             noise = np.sqrt(1.0 - TRAFFIC_CORRELATION**2) * rng.normal(size=self._log_traffic.shape)
             self._log_traffic = TRAFFIC_CORRELATION * self._log_traffic + noise
-        height = (
-            np.maximum(np.sin(2.0 * np.pi * (time + self._day_offset) / STEPS_PER_DAY), 0.0) * np.pi
-        )  # mean 1
+        # The height has the mean 1.
+        height = np.maximum(np.sin(2.0 * np.pi * (time + self._day_offset) / STEPS_PER_DAY), 0.0) * np.pi
         return {
             "delivery": self._delivery,
             "new": self._mean * np.exp(TRAFFIC_STD * self._log_traffic - TRAFFIC_STD**2 / 2.0),  # (B, N)

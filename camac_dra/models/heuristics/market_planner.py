@@ -89,9 +89,8 @@ class MarketPlanner(Heuristic):
         planned_load = np.stack(
             [env.constraints.groups.load(amounts * unit_capacity * share) for amounts in planned]
         )
-        excess = (
-            planned_load / duration / np.maximum(state.capacity, 1e-9) - 1.0
-        )  # (T, B, K, R) relative excess
+        # (T, B, K, R) relative excess
+        excess = planned_load / duration / np.maximum(state.capacity, 1e-9) - 1.0
         self._price[:steps] += _PRICE_STEP * np.repeat(excess, length, axis=0)
         np.maximum(self._price, 0.0, out=self._price)
         self._price = np.concatenate([self._price[1:], self._price[-1:]])  # for the next decision

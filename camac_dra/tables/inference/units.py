@@ -18,16 +18,8 @@ _KILOWATT_HOURS = {"k": 1.0, "m": 1e3, "g": 1e6}  # by the prefix of Wh
 _PREFIXED_ENERGY = re.compile(
     r"(?i)[kmg]wh|(?<![a-z])[kmg]w[ _·*-]h(?![a-z])|(?:kilo|mega|giga)watt[ _-]?hour"
 )
-_USED_UP = {
-    "energy",
-    "hours",
-    "hrs",
-    "minutes",
-    "requests",
-    "credits",
-    "su",
-    "sus",
-}  # in addition to the vocabulary's "consumed" topic
+# In addition to the vocabulary's "consumed" topic
+_USED_UP = {"energy", "hours", "hrs", "minutes", "requests", "credits", "su", "sus"}
 POWER = "kW"
 UNITS = "units"  # the resource of a table whose columns are agents
 

@@ -84,9 +84,8 @@ def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.rand
     def win_rate(*tasks: np.ndarray, axis: int) -> np.ndarray:
         half = len(tasks) // 2
         pairs = [
-            np.sign(first_runs[..., [run]] - second_runs).mean(
-                axis=axis
-            )  # 1, 0 or -1 for each run of `second`
+            # The sign is 1, 0 or -1 for each run of `second`.
+            np.sign(first_runs[..., [run]] - second_runs).mean(axis=axis)
             for first_runs, second_runs in zip(tasks[:half], tasks[half:], strict=True)
             for run in range(first_runs.shape[axis])
         ]

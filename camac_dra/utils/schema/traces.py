@@ -517,9 +517,8 @@ def _held_out[Traced: ("ReplayConfig", "SessionsConfig")](
     """
     if evaluation is None:
         return training
-    overrides = evaluation.model_dump(
-        exclude={"episode_length"}
-    )  # that one belongs to the environment section
+    # The episode length belongs to the environment section.
+    overrides = evaluation.model_dump(exclude={"episode_length"})
     changed = {
         name: value for name, value in overrides.items() if value is not None or name in ("start", "end")
     }
