@@ -80,9 +80,8 @@ class Auction(PPO):
         if it cannot bid. The second says whether the agent won an auction in the previous step.
         """
         max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
-        return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
-            axis=2
-        )
+        resource = np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1)
+        return resource, env.state.last_grant.any(axis=2)
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Subtract each auction's price from the winner's reward, and train on the resulting rewards.
@@ -161,10 +160,8 @@ class Auction(PPO):
         resource, won = (np.stack(column) for column in zip(*fragment.seen, strict=True))
         won = np.append(won[1:], np.zeros_like(won[:1]), axis=0)
         resource[-1] = -1  # the winners of the last step are unknown
-        group_index = (
-            np.arange(resource[..., 0].size).reshape(*resource.shape[:2], 1) * (self._group.max() + 1)
-            + self._group
-        )
+        step_index = np.arange(resource[..., 0].size).reshape(*resource.shape[:2], 1)  # (T, B, 1)
+        group_index = step_index * (self._group.max() + 1) + self._group
         return np.where(resource < 0, -1, group_index * self.config.environment.num_resources + resource), won
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:

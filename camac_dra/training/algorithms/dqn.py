@@ -177,11 +177,9 @@ class DQN(ReplayLearner[QNetworks]):
         networks = self.policies[name]
         best = networks.best_q(batch["next_states"], batch.get("next_masks"), double=self.config.model.double)
         targets = batch["rewards"] + (batch["discounts"] * networks.to_returns(best).t()).t()
-        return (
-            targets - ACTION_GAP_WEIGHT * self._action_gap(networks, batch)
-            if networks.head.by_component
-            else targets
-        )
+        if networks.head.by_component:
+            return targets - ACTION_GAP_WEIGHT * self._action_gap(networks, batch)
+        return targets
 
     @staticmethod
     def _action_gap(networks: QNetworks, batch: Batch) -> torch.Tensor:

@@ -130,9 +130,8 @@ class Evolution(Learner[Population]):
         members = 2 * len(next(iter(self.policies.values())).noise)
         steps = self.sampled(self.config)[1]
         complete = [fragment for fragment in fragments if len(fragment.done) == steps]  # not timed out
-        returns = [
-            fragment.rewards.sum((0, 2)).reshape(members, -1) for fragment in complete
-        ]  # (M, episodes)
+        # (M, episodes) each
+        returns = [fragment.rewards.sum((0, 2)).reshape(members, -1) for fragment in complete]
         own_ranks = rankdata(np.concatenate([np.zeros((members, 0)), *returns], axis=1), axis=0)
         totals = self.peers.gather([own_ranks.shape[1], *own_ranks.sum(axis=1)]).sum(axis=0)  # (1 + M,)
         batches = []

@@ -32,9 +32,8 @@ class ForecastMarket(Learner[Actor]):
     def sampled(cls, config: Config) -> tuple[int, int]:
         """Return the environments per worker, and the fragment length: an episode, unless it is large."""
         problem = config.environment
-        max_steps = max(
-            1, MAX_OBSERVED_VALUES // (problem.num_agents * allocation_sizes(problem).observation)
-        )
+        values_per_step = problem.num_agents * allocation_sizes(problem).observation
+        max_steps = max(1, MAX_OBSERVED_VALUES // values_per_step)
         return envs_per_worker(config, 1), min(problem.max_episode_length, max_steps)
 
     @classmethod

@@ -41,9 +41,8 @@ class ObservationHistory:
         columns = observed[:, :, :-1]
         prices = columns[..., SlackFeature.TARIFF] + observed[:, :, 1:, SlackFeature.PREMIUM]
         plausible = columns[..., SlackFeature.TARIFF] > -columns[..., SlackFeature.LATE_COST]
-        valid = (
-            (columns.sum(-1) + prices).isfinite() & plausible & (columns[..., SlackFeature.PRICE_KNOWN] > 0.0)
-        )
+        is_known = columns[..., SlackFeature.PRICE_KNOWN] > 0.0
+        valid = (columns.sum(-1) + prices).isfinite() & plausible & is_known
         return cls(columns.where(valid[..., None], 0.0), prices.where(valid, 0.0), valid)
 
     def last(self, steps: int) -> ObservationHistory:

@@ -75,9 +75,8 @@ class Fragment:
     worker_index: int = 0
     weights_version: int = 0  # number of updates applied to the sampling weights
     seconds: float = 0.0  # sampling time
-    hidden_resets: np.ndarray | None = (
-        None  # (T, B, N) bool, whether the hidden state was reset after the step
-    )
+    # (T, B, N) bool, whether the hidden state was reset after the step
+    hidden_resets: np.ndarray | None = None
     present: np.ndarray | None = None  # (B, N) bool, the agents that act after the last step
     global_states: np.ndarray | None = None  # (T + 1, B, S), if `Learner.uses_global_state` and there is one
     final_global_states: np.ndarray | None = None  # (D, S)
@@ -404,9 +403,8 @@ class Learner[PolicyT: Actor](ABC):
         with name_policy_in_errors(name):
             for fragment in fragments:
                 observed = as_tensor(fragment.observed_by(self.team.members(name)))
-                moments = moments.add(
-                    policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
-                )
+                rows = policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
+                moments = moments.add(rows)
         return moments
 
     def _pool_observations(self, fragments: list[Fragment]) -> dict[str, RobustMoments]:
@@ -542,9 +540,8 @@ def _from_columns(columns: Columns) -> RobustMoments:
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
     """Read the statistics that normalise the observations of policy ``name`` from a learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
-        return RobustMoments.from_running_moments(
-            RunningMoments(**tensors_to_arrays(state["observation_moments"]))
-        )
+        moments = RunningMoments(**tensors_to_arrays(state["observation_moments"]))
+        return RobustMoments.from_running_moments(moments)
     return RobustMoments(**tensors_to_arrays(state["observation_sums"][name]))
 
 

@@ -192,19 +192,17 @@ class Market(Learner[Bidder]):
             gain[:, :, self.team.members(name)] = gains
         targets = self._compute_targets(fragment, gain)  # (T, B, N, R, L + 1)
         mean_weight = self.config.environment.mean_weight
+        weights = np.stack([state.weights for state in fragment.seen]) / mean_weight  # (T, B, N)
         examples = {}
         for name, (inputs, _) in replayed.items():
             agents = self.team.members(name)
             rows = torch.from_numpy(np.flatnonzero(fragment.active[:, :, agents]))
             limit = _MAX_STORED_ROWS // self.peers.workers // inputs.shape[1]
             rows = rows[torch.randperm(len(rows), generator=self.generator)[: max(2, limit)]]
-            weights = (
-                np.stack([state.weights[:, agents] for state in fragment.seen]) / mean_weight
-            )  # (T, B, n)
-            own_targets = (
-                torch.from_numpy(targets[:, :, agents]).flatten(0, 2)[rows].float()
-            )  # (rows, R, L + 1)
-            weight = torch.from_numpy(weights).flatten()[rows].float()
+            own_targets, weight = (  # (rows, R, L + 1), (rows,)
+                torch.from_numpy(array[:, :, agents]).flatten(0, 2)[rows].float()
+                for array in (targets, weights)
+            )
             examples[name] = {"inputs": inputs[rows], "targets": own_targets, "weight": weight[:, None, None]}
         for name, parts in self.peers.route_rows(examples).items():
             batch = concatenate(parts)
@@ -281,11 +279,9 @@ class Market(Learner[Bidder]):
         size = unit * self._constraints.fair_share  # (N, R)
         upper = np.maximum(np.arange(LENGTHS + 1.0), _DELTA)
         lengths = np.concatenate([upper - _DELTA, upper])  # (2 L + 2,)
-        waiting = lengths[:, None, None, None] * np.broadcast_to(
-            size, (num_envs, *size.shape)
-        )  # (.., B, N, R)
-        shape = waiting.shape
         num_lengths = len(lengths)
+        shape = (num_lengths, num_envs, *size.shape)  # (2 L + 2, B, N, R)
+        waiting = lengths[:, None, None, None] * np.broadcast_to(size, shape[1:])
         world = {**repeated(state.world, num_lengths, num_envs), "waiting": waiting.reshape(-1, *size.shape)}
         draw = repeated(state.draw, num_lengths, num_envs)
         grants = np.zeros_like(world["waiting"])
@@ -307,9 +303,8 @@ class Market(Learner[Bidder]):
             grants = np.minimum(shares * np.maximum(offer.most, offer.pending), offer.most)
         after, outcome = self._dynamics.settle(world, draw, grants)
         objective = Objective.of(state.weights, self._constraints, problem)
-        price = repeated(
-            np.broadcast_to(state.price + premium * problem.mean_weight, shape[1:]), num_lengths, num_envs
-        )
+        market_price = np.broadcast_to(state.price + premium * problem.mean_weight, shape[1:])
+        price = repeated(market_price, num_lengths, num_envs)
         value = repeated(objective, num_lengths, num_envs).by_resource(price, grants, outcome)
         value = value / (objective.price * size * problem.mean_weight)
         rest = after["waiting"] / size

@@ -314,9 +314,8 @@ class PPO(Learner[ActorCritic]):
     def _can_learn_in_stacks(self) -> bool:
         """Return whether policies can be stacked. Subclasses and replaced losses see one policy at a time."""
         policies = list(self.policies.values())
-        is_unchanged = (
-            type(self) in (PPO, PolicyGradient) and getattr(self.loss, "__func__", None) is _OWN_LOSS
-        )
+        has_own_loss = getattr(self.loss, "__func__", None) is _OWN_LOSS
+        is_unchanged = type(self) in (PPO, PolicyGradient) and has_own_loss
         return is_unchanged and not policies[0].memory_size and can_stack(policies, _TRAINED_PARTS)
 
     def _stack(self, names: Sequence[str]) -> ActorCritic:
@@ -396,14 +395,11 @@ def compute_targets(
     """
     active = fragment.active[:, :, agents]  # (T, B, n)
     x, joint = _fragment_inputs(policy, fragment, agents, team_scaler)  # (T + 1, B, n, ...)
-    finals, final_joint = _scaled_inputs(
-        policy, fragment.final_observations[None], agents, team_scaler
-    )  # (1, D, n, ...)
-    inputs, final_inputs = (
-        _hidden_states(policy, fragment, x, finals, agents)
-        if policy.critic_uses_hidden_state
-        else (x, finals)
-    )
+    final_observations = fragment.final_observations[None]  # (1, D, N, ...)
+    finals, final_joint = _scaled_inputs(policy, final_observations, agents, team_scaler)  # (1, D, n, ...)
+    inputs, final_inputs = x, finals
+    if policy.critic_uses_hidden_state:
+        inputs, final_inputs = _hidden_states(policy, fragment, x, finals, agents)
     values = _predict_returns(policy, inputs, joint)
     final_values = _predict_returns(policy, final_inputs, final_joint)[0]
     advantages = generalized_advantages(

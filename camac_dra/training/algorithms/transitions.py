@@ -27,9 +27,8 @@ class _Links:
     def at_end(self, column: np.ndarray, finals: np.ndarray) -> np.ndarray:
         """Select from a column (T + 1, B, m, ...) and its final entries (D, m, ...) each transition's end."""
         shape = column.shape[3:]
-        return np.concatenate([column.reshape(-1, *shape), finals.reshape(-1, *shape)]).take(
-            self.ends, axis=0
-        )
+        entries = np.concatenate([column.reshape(-1, *shape), finals.reshape(-1, *shape)])
+        return entries.take(self.ends, axis=0)
 
 
 def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
