@@ -300,10 +300,8 @@ def iteration_row(
     result: Mapping[str, Any], counters: Mapping[str, int], episodes: Sequence[Mapping[str, float]]
 ) -> Row:
     """Return an iteration's counters and its metrics, averaged over policies or episodes, as a flat dict."""
-    row: Row = {
-        "iteration": counters["iterations"],
-        **{k: v for k, v in counters.items() if k != "iterations"},
-    }
+    row: Row = {"iteration": counters["iterations"], **counters}
+    del row["iterations"]
     for name, values in learner_metrics_by_policy(result).items():
         numbers = list(values.values())
         if np.isfinite(numbers).all():

@@ -305,16 +305,10 @@ class Trainer:
     def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
         """Create the algorithm, with ``round_size`` episodes per batch. It is reused until `_close`."""
         self._check_scalers_unchanged()
-        training = self.config.training
-        seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
+        seed = np.random.SeedSequence([self.config.training.seed, self._calls]).generate_state(1)
         self._calls += 1
-        config = self.config
-        for path, value in {
-            "environment.max_episode_length": length,
-            "training.seed": int(seed[0]),
-            "training.num_episodes": total,
-        }.items():
-            config = config.with_value(path, value)
+        config = self.config.with_value("environment.max_episode_length", length)
+        config = config.with_value("training.seed", int(seed[0])).with_value("training.num_episodes", total)
         make = self._sequential_algorithm if self._change else self._vector_algorithm
         self._algorithm = make(config, round_size)
         return self._algorithm

@@ -100,9 +100,7 @@ def check_unused_changes(env: Environment) -> None:
     if not isinstance(env, Environment):
         return
     name = type(env).__name__
-    if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
-        env, Environment, ["step"]
-    ):
+    if overridden_methods(env, Environment, ["step", "step_requests"]) == ["step_requests"]:
         raise ConfigurationError(f"{name}.step_requests is not called by a Trainer. Override step() instead")
     if isinstance(env.core._observer, GraphObserver):
         env.core._observer.check_topology()

@@ -369,11 +369,8 @@ def reference_points(
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
     try:
         # Queues need one large linear programme over all steps; other scenarios solve a small one per step.
-        seconds_per_cell = (
-            2.0 * SECONDS_PER_VARIABLE
-            if issubclass(dynamics_class(section), Queues)
-            else 0.1 * SECONDS_PER_VARIABLE
-        )
+        has_queues = issubclass(dynamics_class(section), Queues)
+        seconds_per_cell = (2.0 if has_queues else 0.1) * SECONDS_PER_VARIABLE
         check_time_left(cells * seconds_per_cell)  # before gigabytes are recorded
         recorded = record_episodes(section, num_episodes, seed)
         solution = solve_oracle(recorded)

@@ -42,11 +42,7 @@ def build_comparison_page(
     finding = replace(
         finding,
         cautions=[*getattr(policy, "caveats", ()), *caveats, *finding.cautions],
-        sections=[
-            *finding.sections,
-            *_learning_sections(scores, config),
-            *appendix,
-        ],
+        sections=[*finding.sections, *_learning_sections(scores, config), *appendix],
     )
     return replace(
         page,

@@ -189,9 +189,8 @@ class _Mirror:
         if PROVENANCE in complete and has_only_startup_files(complete):
             complete = []  # the first upload was interrupted
         if complete and not self._continues_store():
-            aside = folder.rename(
-                folder.with_name(f"{folder.name}.replaced_{datetime.now():%Y%m%d_%H%M%S_%f}")
-            )
+            aside = folder.with_name(f"{folder.name}.replaced_{datetime.now():%Y%m%d_%H%M%S_%f}")
+            folder.rename(aside)
             logger.warning("The local copy differs from the stored run and was moved to %s", aside)
         local = _checkpoints(folder)
         ahead = max(local, default="") > max(map(_checkpoint_of, complete), default="")
@@ -283,11 +282,8 @@ def _download(store: Store, folder: Path, names: list[str]) -> list[str]:
         if checkpoint and not _is_intact(checkpoint, contents):
             logger.warning("The stored %s is damaged, and is ignored", checkpoint)
             continue
-        with (
-            atomic_directory(folder / checkpoint, replace=True)
-            if checkpoint
-            else nullcontext(folder) as target
-        ):
+        staging = atomic_directory(folder / checkpoint, replace=True) if checkpoint else nullcontext(folder)
+        with staging as target:
             for name, data in contents.items():
                 atomic_write_bytes(target / PurePosixPath(name).relative_to(checkpoint), data)
         fetched += contents

@@ -142,9 +142,8 @@ class WorkerPool:
             return False
         if isinstance(error, ActorDiedError):
             return True
-        return (
-            self._outage_seconds(index) > UNREACHABLE_TIMEOUT and ray.available_resources().get("CPU", 0) >= 1
-        )
+        is_overdue = self._outage_seconds(index) > UNREACHABLE_TIMEOUT
+        return is_overdue and ray.available_resources().get("CPU", 0) >= 1
 
     def _mark_down(self, index: int, reason: str) -> None:
         if index not in self._down:

@@ -53,16 +53,10 @@ def record_episode(policy: RequestPolicy, config: EnvironmentConfig | Config, se
     steps: list[tuple[np.ndarray, ...]] = []
 
     def record(before: EnvironmentState, result: StepResult, after: EnvironmentState) -> None:
-        info = result.info
-        capacity = np.where(np.isfinite(before.capacity[0]), before.capacity[0], 0.0)
-        steps.append(
-            (
-                info["grants"][0],
-                info["backlog"][0],
-                (before.pending - before.backlog)[0],
-                np.maximum(capacity[:pools].sum(axis=0), capacity.max(axis=0)),
-            )
-        )
+        demanded = (before.pending - before.backlog)[0]
+        by_group = np.where(np.isfinite(before.capacity[0]), before.capacity[0], 0.0)
+        capacity = np.maximum(by_group[:pools].sum(axis=0), by_group.max(axis=0))
+        steps.append((result.info["grants"][0], result.info["backlog"][0], demanded, capacity))
 
     evaluate(policy, config, 1, seed, watch=record)
     return EpisodeTrace(policy.name, *(np.stack(column) for column in zip(*steps, strict=True)))

@@ -36,20 +36,8 @@ MAX_BYTES = 64 * 2**20  # beyond this total, the least recently used results are
 PACKAGE = Path(camac_dra.__file__).parent
 
 _LIBRARIES = ("numpy", "scipy", "highspy", "pandas", "pyarrow", "networkx", "torch")
-_RECORDS = {
-    record.__name__: record
-    for record in (
-        EvaluationResult,
-        Reference,
-        Ledger,
-        CostUnit,
-        ScoreMetric,
-        Schedule,
-        Shop,
-        Timeline,
-        Calendar,
-    )
-}
+_CLASSES = (EvaluationResult, Reference, Ledger, CostUnit, ScoreMetric, Schedule, Shop, Timeline, Calendar)
+_RECORDS = {record.__name__: record for record in _CLASSES}
 _FILE_PATTERN = "[0-9a-f]" * 64 + ".json"
 
 Result = EvaluationResult | Reference
@@ -170,10 +158,8 @@ def _versions() -> list[str]:
 def _encode(value: Any) -> Any:
     """Convert a result to JSON values. A container becomes a pair of its type's name and its contents."""
     if is_dataclass(value):
-        return [
-            type(value).__name__,
-            {each.name: _encode(getattr(value, each.name)) for each in fields(value)},
-        ]
+        parts = {each.name: _encode(getattr(value, each.name)) for each in fields(value)}
+        return [type(value).__name__, parts]
     if isinstance(value, np.ndarray):
         return ["array", {"dtype": value.dtype.name, "values": value.tolist()}]
     if isinstance(value, dict):

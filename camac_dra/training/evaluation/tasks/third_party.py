@@ -135,9 +135,8 @@ class ThirdPartyTask(Task):
     def make_check_env(self, number: int) -> ThirdPartyEnvironment:
         """Return an instance with an index that training and evaluation leave free."""
         problem = self.config.environment
-        deciding = (
-            {} if problem.score_metric is None else {problem.score_metric: "total"}
-        )  # others may be timings
+        # The other metrics may be timings.
+        deciding = {} if problem.score_metric is None else {problem.score_metric: "total"}
         factory = replace(ForeignFactory.of(problem), metrics=deciding)
         return factory(1, 0, autoreset=False, pool=factory.make_pool(True, placements=CHECKS[number:]))
 
