@@ -291,11 +291,8 @@ def convert_training_state(
     """
     _check_convertible(policies)
     layout = next(iter(policies.values())).layout
-    parts: dict[str, Any] = {
-        "optimizers": {
-            name: policy.optimizer(optimizers[f"{name}_default_optimizer"])
-            for name, policy in policies.items()
-        }
+    converted = {
+        name: policy.optimizer(optimizers[f"{name}_default_optimizer"]) for name, policy in policies.items()
     }
     if "trainer" in state:
         counts = state["trainer"]
@@ -311,17 +308,14 @@ def convert_training_state(
             "env_steps": counts["env_steps"],
             "calls": counts["stretches"],
         }
-        return {
-            **parts,
-            "state": {"trainer": trainer, "model": model, "learner": learner},
-        }
+        return {"optimizers": converted, "state": {"trainer": trainer, "model": model, "learner": learner}}
     algorithm = state["algorithm"]
     learner = _convert_learner_state(algorithm, algorithm["learner"], layout)
     dropped = "Running episodes and the replay buffer" if "updates" in learner else "Running episodes"
     fresh_state = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}
     generators = _convert_generators(state["global_generators"])
     return {
-        **parts,
+        "optimizers": converted,
         "state": {"algorithm": {"learner": learner, **fresh_state}, "global_generators": generators},
         "metrics": _convert_history(metrics),
         "lost": f"{dropped} begin anew: version 1 kept them in another form",
@@ -349,13 +343,10 @@ def _check_convertible(policies: Mapping[str, LegacyPolicy]) -> None:
 
 def _convert_generators(rng_state: Mapping[str, Any]) -> dict[str, Any]:
     """Convert the version 1 states of the global random generators."""
+    python, numpy = rng_state["python"], rng_state["numpy"]
     return {
-        "python": (rng_state["python"][0], tuple(rng_state["python"][1]), rng_state["python"][2]),
-        "numpy": (
-            rng_state["numpy"][0],
-            torch.as_tensor(rng_state["numpy"][1]).tolist(),
-            *rng_state["numpy"][2:],
-        ),
+        "python": (python[0], tuple(python[1]), python[2]),
+        "numpy": (numpy[0], torch.as_tensor(numpy[1]).tolist(), *numpy[2:]),
         "torch": rng_state["torch"],
     }
 
@@ -366,10 +357,8 @@ def _convert_learner_state(
     """Convert a learner's state, excluding its weights and optimisers."""
     moments = dict(normalisers["observation_moments"])
     if layout is not None:
-        moments |= {
-            "mean": layout.convert(moments["mean"], 1.0),
-            "squares": layout.convert(moments["squares"], 2.0),
-        }
+        moments["mean"] = layout.convert(moments["mean"], 1.0)
+        moments["squares"] = layout.convert(moments["squares"], 2.0)
     returns = normalisers.get("return_moments", normalisers.get("target_moments"))
     result = {
         "observation_moments": moments,

@@ -93,13 +93,11 @@ class Problem:
                     f"the observation feature {feature!r} cannot be converted to its current unit. The "
                     "conversion factor differs between agents, but graph observations need a single factor"
                 )
-            factors.append(
-                float(scale[owner if owner is not None and self.observation_type == "full" else agents[0]])
-            )
+            agent = owner if owner is not None and self.observation_type == "full" else agents[0]
+            factors.append(float(scale[agent]))
         old_indices = {column: index for index, column in enumerate(old_labels)}
-        return FeatureMap(
-            len(old_labels), [old_indices.get(column, len(old_labels)) for column in new_labels], factors
-        )
+        source = [old_indices.get(column, len(old_labels)) for column in new_labels]
+        return FeatureMap(len(old_labels), source, factors)
 
     def _feature_labels(self, *, current: bool, by_row: bool) -> list[_Column]:
         """Return a label for each feature of an observation."""

@@ -53,11 +53,8 @@ def drop_truncated_amounts(cells: Cells) -> tuple[Cells, list[str]]:
 
 def truncation_warning(heading: str) -> str:
     """Return the warning to show if ``sacct`` truncated the cells of a column."""
-    effect = (
-        "the column cannot be used"
-        if re.fullmatch(_TRES, heading)
-        else "different names may have been merged"
-    )
+    has_amounts = re.fullmatch(_TRES, heading)
+    effect = "the column cannot be used" if has_amounts else "different names may have been merged"
     return f"sacct truncated cells in {heading!r}, so {effect}. Export the jobs with --parsable2."
 
 

@@ -27,13 +27,8 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
     if len(demand.agents) > 1:
         lines.append(("", "", _OTHER_COLUMN if roles.agent else _FEWER_COLUMNS))
     if len(demand.resources) > 1:
-        lines.append(
-            (
-                "what",
-                roles.resource.name if roles.resource else "each column",
-                abridge(demand.resources, most=_LISTED),
-            )
-        )
+        source = roles.resource.name if roles.resource else "each column"
+        lines.append(("what", source, abridge(demand.resources, most=_LISTED)))
     means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
     mean = abridge(map(_format_amount, means), "; ")  # commas separate thousands
     how_much = form.value.format(mean=mean, step=format_step(demand.step_seconds))

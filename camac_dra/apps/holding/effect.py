@@ -38,12 +38,11 @@ class Effect:
         saved = cost_before - cost_after + mean_price * (work_after - work_before)
         total = mean_price * work_after.sum()
         gross = _integral(before, prices.start, np.abs(known)).sum()
+        has_clear_cost = total and cost_before.sum() > _MIN_NET_COST * gross
         can_wait = after["deadline"] > after["submit"]
         delays = (after["start"] - before["start"])[can_wait]
         return cls(
-            saving=float(saved.sum() / total)
-            if total and cost_before.sum() > _MIN_NET_COST * gross
-            else None,
+            saving=float(saved.sum() / total) if has_clear_cost else None,
             saved=saved,
             added_wait=float(delays.mean()) if can_wait.any() else 0.0,
             on_time_before=_share_on_time(before[can_wait]),
