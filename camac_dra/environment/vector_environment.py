@@ -238,9 +238,9 @@ class VectorEnvironment:
         """
         clipped = self._reader.from_amounts(requests, self.state)
         step = self._trial_step()
-        return (
-            (replace(step, agree=None, by_resolver=True) if by_resolver else step).simulate(clipped).requests
-        )
+        if by_resolver:
+            step = replace(step, agree=None, by_resolver=True)
+        return step.simulate(clipped).requests
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
         """Return the value (B, N) that each agent would earn from ``grants`` (B, N, R), without stepping."""

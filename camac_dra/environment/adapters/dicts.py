@@ -286,11 +286,9 @@ class Environment:
         """
         if mode != "human":
             raise ConfigurationError(f"the render mode must be 'human', got {mode!r}")
-        sys.stdout.write(
-            "no step has been taken yet\n"
-            if self._last_result is None
-            else _format_step(self.core, self._last_result)
-        )
+        result = self._last_result
+        text = "no step has been taken yet\n" if result is None else _format_step(self.core, result)
+        sys.stdout.write(text)
 
     def close(self) -> None:
         """End the episode and unregister the agents; `reset` starts a new episode."""

@@ -58,9 +58,8 @@ class ContentionModel:
         if isinstance(self._allocate, CustomMechanism):
             if config.has_custom_auction:
                 self._allocate = CustomAuction(self._allocate.resolve)
-            sample = (
-                2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
-            )
+            access = 1.0 if constraints.access is None else constraints.access
+            sample = 2.0 * constraints.fair_share * access
             self._allocate.validate(sample[None], self._nominal, self.groups)
             sample[1:2] = 0.0  # catch functions that divide by a zero request
             self._allocate.validate(sample[None], self._nominal, self.groups)

@@ -175,10 +175,8 @@ def _fill(
     growing = last = np.count_nonzero(rising)
     while growing:
         held, level = state.advance()  # (B, N, R or 1)
-        env_index, agent, resource = np.nonzero(held)
-        levels[env_index, agents[agent], resource] = np.broadcast_to(level, held.shape)[
-            env_index, agent, resource
-        ]
+        env_index, agent, resource = cells = np.nonzero(held)
+        levels[env_index, agents[agent], resource] = np.broadcast_to(level, held.shape)[cells]
         growing = np.count_nonzero(state.growing)
         if 2 * growing < last and len(agents) > _SHRINK_ABOVE:
             last = growing

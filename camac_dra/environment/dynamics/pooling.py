@@ -68,9 +68,7 @@ class AgentClasses:
         ``served`` is (T, B, C, R). ``arrivals`` and the result are (T, B, N, R). Each class's queue starts
         empty and is served oldest first, so ``arrivals`` determines whose demand was served.
         """
-        cumulative = np.concatenate(
-            [np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)]
-        )  # (T + 1, B, N, R)
+        cumulative = np.cumulative_sum(arrivals, axis=0, include_initial=True)  # (T + 1, B, N, R)
         total = self.pooled(cumulative)  # (T + 1, B, C, R)
         start, end = np.zeros((2, *served.shape))  # each step's service range, in cumulative arrivals
         position = np.zeros(served.shape[1:])

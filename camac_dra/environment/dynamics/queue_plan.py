@@ -166,9 +166,8 @@ def independent_parts(
     all_resources = np.arange(config.num_resources)
     is_small = copies * num_periods * config.num_agents * config.num_resources <= CALL_CELLS
     for resources in [all_resources] if is_small or config.coupling == "leontief" else all_resources[:, None]:
-        membership = scipy.sparse.csr_array(
-            constraints.membership * binds[:, resources].any(axis=1, keepdims=True)
-        )
+        is_binding = binds[:, resources].any(axis=1, keepdims=True)  # (K, 1)
+        membership = scipy.sparse.csr_array(constraints.membership * is_binding)
         count, label = scipy.sparse.csgraph.connected_components(membership.T @ membership, directed=False)
         size = np.bincount(label, minlength=count) * num_periods * len(resources)
         # Components are packed in order until a part is full.

@@ -163,9 +163,8 @@ class QueueProgram:
         kept = binds[pools]
         rows = (np.cumsum(binds) - 1)[pools[kept]]
         factors = (use / scale[pools])[kept]
-        return self._service_rows(
-            data.arrivals.ravel(), rows, cells[kept], factors, (capacity / scale)[binds]
-        )
+        limits = (capacity / scale)[binds]
+        return self._service_rows(data.arrivals.ravel(), rows, cells[kept], factors, limits)
 
     def _loss_cuts(self, data: QueueData, max_loss: np.ndarray) -> _Rows:
         """Return constraints that discourage the programme from dropping demand before a queue is full.

@@ -92,9 +92,8 @@ def sample_others_gain(
         return out
     env_index = np.arange(len(grants))[:, None]  # (B, 1)
     for without, trial in _counterfactual_requests(step_outcome.intended):
-        others = step.simulate(trial, len(without)).resolution.grants.reshape(
-            -1, *grants.shape
-        )  # (C, B, N, R)
+        resolution = step.simulate(trial, len(without)).resolution
+        others = resolution.grants.reshape(-1, *grants.shape)  # (C, B, N, R)
         differ = (np.abs(others - grants) > _GRANT_TOLERANCE * grants).any(axis=3)  # (C, B, N)
         differ[np.arange(len(without)), :, without] = False
         num_affected = differ.sum(axis=2, keepdims=True)  # (C, B, 1)
@@ -165,9 +164,8 @@ def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) ->
     """Return the rise (B, N, R) in a group's common grant-to-request ratio if an agent requested nothing."""
     contention_model = step.contention_model
     groups = step.contention_model.groups
-    without = requests * groups.min_or_default(
-        contention_model.inverse(step.state.offer.capacity), 0.0
-    )  # (B, N, R)
+    inverse_capacity = contention_model.inverse(step.state.offer.capacity)
+    without = requests * groups.min_or_default(inverse_capacity, 0.0)  # (B, N, R)
     np.subtract(groups.min_or_default(resolution.load, 0.0), without, out=without)
     increase = contention_model.granted_share_at(without)
     increase -= groups.min_or_default(resolution.share, 1.0)
