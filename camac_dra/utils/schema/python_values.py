@@ -85,16 +85,22 @@ def add_constructors(loader: type[yaml.SafeLoader]) -> None:
     """Let ``loader`` read the tags. Invalid content raises the built-in errors of a conversion."""
     for tag in _COLLECTIONS:
         loader.add_constructor(tag, _construct_collection)
-    loader.add_constructor(
-        "!ordered", lambda self, node: OrderedDict(self.construct_mapping(node, deep=True))
-    )
-    loader.add_constructor("!path", lambda self, node: Path(self.construct_scalar(node)))
+    loader.add_constructor("!ordered", _construct_ordered)
+    loader.add_constructor("!path", _construct_path)
     loader.add_constructor("!array", _construct_array)
     loader.add_constructor("!numpy", _construct_numpy_scalar)
 
 
 def _construct_collection(loader: yaml.SafeLoader, node: Any) -> Any:
     return _COLLECTIONS[node.tag](loader.construct_sequence(node, deep=True))
+
+
+def _construct_ordered(loader: yaml.SafeLoader, node: Any) -> OrderedDict[Any, Any]:
+    return OrderedDict(loader.construct_mapping(node, deep=True))
+
+
+def _construct_path(loader: yaml.SafeLoader, node: Any) -> Path:
+    return Path(loader.construct_scalar(node))
 
 
 def _construct_array(loader: yaml.SafeLoader, node: Any) -> np.ndarray:
