@@ -50,7 +50,7 @@ TRUST = {
 PROCESSES = {
     "--num_workers": option(
         "N",
-        "Sample and learn in N worker processes. With 0, the main process does both.",
+        "Sample and learn in N worker processes. With RLlib, see also --training.num_learners.",
         type=int,
         dest="training.num_workers",
     ),

@@ -42,7 +42,7 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
     from camac_dra.environment.dynamics_api import make_room_for_data
     from camac_dra.training.studies.search import BEST, RESULTS, Search, num_grid_points, read_space
-    from camac_dra.training.studies.tuning import num_extra_processes
+    from camac_dra.training.studies.tuning import num_extra_processes, wait_for_trials
     from camac_dra.utils.cluster.ray_session import ray_session
 
     config = make_room_for_data(config, overrides, trains=True)
@@ -58,6 +58,7 @@ def _tune(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         configs=[config],
         say=display.say,
     ):
+        wait_for_trials([config])
         trials = search.run(resume=args.resume)
     _print_trials(trials[:MAX_ROWS], list(space), ScoreMetric.of(config.environment))
     print(f"All trials:  {folder / RESULTS}\nBest config: {folder / BEST}")

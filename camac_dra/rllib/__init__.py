@@ -9,6 +9,7 @@ from camac_dra.rllib.auctions import PPOAuctions
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import network_spec
 from camac_dra.rllib.policies import policies, save_policies
+from camac_dra.rllib.sampling_learners import on_env_runners
 from camac_dra.rllib.scaling import ObservationScaling
 from camac_dra.utils.cluster.ray_settings import start_ray
 
@@ -21,6 +22,7 @@ __all__ = [
     "PPOAuctions",
     "RLlibEnvironment",
     "network_spec",
+    "on_env_runners",
     "policies",
     "save_policies",
     "start_ray",

@@ -32,6 +32,7 @@ from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.module_parts import NUM_AGENTS
 from camac_dra.rllib.modules import is_centralized, is_fully_connected, is_recurrent
 from camac_dra.rllib.refusals import RECURRENT_UNSUPPORTED, unsupported_settings
+from camac_dra.rllib.sampling_learners import SamplesInLearners, learners_sample
 from camac_dra.rllib.third_party import is_vectorized, script_problem
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
@@ -182,7 +183,7 @@ class _Arrays(AlgorithmConfig):
         """
         learners = 0 if self.in_evaluation else self.num_learners
         num_envs = self.num_envs_per_env_runner * max(1, self.num_env_runners)
-        if learners > num_envs:
+        if learners > num_envs and not learners_sample(self):
             yield (
                 f"num_learners: must be at most the number of environments, {num_envs} (num_env_runners * "
                 f"num_envs_per_env_runner), got {learners}"
@@ -225,7 +226,7 @@ class _StopsOnErrors(LazyLogFolder):
                 group.foreach_env_runner(check, remote_worker_ids=group.healthy_env_runner_ids()[:1])
 
 
-class ArrayPPO(_StopsOnErrors, PPO):
+class ArrayPPO(_StopsOnErrors, SamplesInLearners, PPO):
     """The algorithm built by `PPOArrays`."""
 
     @classmethod

@@ -75,9 +75,6 @@ class AuctionEpisodes(LacksEpisodeData, MultiAgentEpisode):
             rows, columns[Columns.OBS] = cut_steps(self.step_rows, columns[Columns.OBS])
         return AuctionEpisodes(columns, last - first, self.module, rows)
 
-    def __getitem__(self, item: Any) -> AuctionEpisodes:
-        return self.slice(item)
-
     def _del_agent(self, agent_id: Any) -> None:
         """Do nothing; see `ArrayEpisodes`."""
 

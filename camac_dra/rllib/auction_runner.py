@@ -170,8 +170,8 @@ class AuctionEnvRunner(ArrayEnvRunner):
         if self.config.scale_by_problem or core.dynamics.has_uneven_returns:
             advantages = scaled_by_problem(advantages, self._rollouts)
         num_steps = core.episode_length * self.num_envs
-        by_agent = [num_steps] * core.num_agents
-        self._log_step_counts(num_steps, by_agent, {self._policy: sum(by_agent)})
+        by_agent = dict.fromkeys(core.agent_ids, num_steps)
+        self._log_step_counts(num_steps, by_agent, {self._policy: num_steps * core.num_agents})
         self.metrics.log_value(NUM_BIDS, len(bids.score), reduce="sum")
         columns = conflict_columns(bids, advantages, whole_ranking=core.config.has_custom_auction)
         columns = sample_steps(columns, self.config.update_share, self._noise)

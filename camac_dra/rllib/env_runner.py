@@ -53,6 +53,7 @@ from camac_dra.rllib.internals import (
 )
 from camac_dra.rllib.refusals import check_actions, check_module
 from camac_dra.rllib.running import EpisodeSummary, RunningEpisodes
+from camac_dra.rllib.sampling_learners import learners_sample
 from camac_dra.rllib.third_party import is_vectorized, vector_environment
 from camac_dra.training.algorithms.learner import moved_steps
 from camac_dra.training.rollout.credit import Outcomes, RewardCredit, team_column
@@ -148,6 +149,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if self.env is not None:
             self.env.close()
         self.num_envs = self.config.num_envs_per_env_runner
+        if learners_sample(self.config):  # this is the driver's runner, which only supplies the spaces
+            self.num_envs = getattr(self.config, "rollouts_per_problem", 1)
         settings = self.config.env_config
         runners = self.config.num_env_runners
         if not hasattr(self.config, "algorithm"):
@@ -270,7 +273,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         decisions = _stack(outputs) | {Columns.OBS: np.stack(observations)}
         episodes = self._to_episodes(decisions, results, np.stack(assignments), whole=by_episode)
         by_module = {name: len(rows) for name, rows in episodes.agent_episodes.items()}
-        self._log_step_counts(len(episodes), episodes.columns[ACTIVE].sum((0, 1)).tolist(), by_module)
+        acted = dict(zip(core.agent_ids, episodes.columns[ACTIVE].sum((0, 1)).tolist(), strict=True))
+        self._log_step_counts(len(episodes), acted, by_module)
         return [episodes]
 
     def _to_episodes(
@@ -405,10 +409,10 @@ class ArrayEnvRunner(ReportingEnvRunner):
             steps = {names[agent]: count for agent, count in episode.steps.items()}
             log_episode(self, len(episode), episode.get_duration_s(), by_agent, dict(by_module), steps)
 
-    def _log_step_counts(self, env_steps: int, by_agent: list[int], by_module: dict[str, int]) -> None:
+    def _log_step_counts(self, env_steps: int, by_agent: dict[str, int], by_module: dict[str, int]) -> None:
         counts: dict[tuple[str, str, tuple[str, ...]], int]
         counts = {(NUM_ENV_STEPS_SAMPLED, NUM_ENV_STEPS_SAMPLED_LIFETIME, ()): env_steps}
-        for agent, steps in zip(self.env.core.agent_ids, by_agent, strict=True):
+        for agent, steps in by_agent.items():
             counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = steps
         for module, steps in by_module.items():
             counts[NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (module,)] = steps

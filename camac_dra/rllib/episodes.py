@@ -128,9 +128,6 @@ class ArrayEpisodes(LacksEpisodeData, MultiAgentEpisode):
         done, assignment = self.done[:, envs], self.assignment[:, envs]
         return ArrayEpisodes(columns, done, self.finals[selected], self.modules, assignment, self.held_steps)
 
-    def __getitem__(self, item: Any) -> ArrayEpisodes:
-        return self.slice(item)
-
     def _del_agent(self, agent_id: Any) -> None:
         """Do nothing: an inactive agent need not be deleted, because the loss excludes its steps."""
 

@@ -14,7 +14,11 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 
 from camac_dra.rllib.internals import watch_remote_results
-from camac_dra.utils.errors import CamacError
+from camac_dra.utils.errors import CamacError, TrainingDivergedError
+
+
+class OtherLearnerError(TrainingDivergedError):
+    """A learner has stopped because of another learner's error."""
 
 
 class ReportingEnvRunner(MultiAgentEnvRunner):
@@ -38,6 +42,14 @@ def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any
         if isinstance(error.__cause__, CamacError):
             return error.__cause__
         raise
+
+
+def on_learners[Result](algorithm: Algorithm, call: Callable[[Any], Result]) -> list[Result]:
+    """Return the results of ``call`` with every learner. Raise an error that is among them."""
+    results = [result.get() for result in algorithm.learner_group.foreach_learner(call)]
+    if errors := [result for result in results if isinstance(result, Exception)]:
+        raise min(errors, key=lambda error: isinstance(error, OtherLearnerError))
+    return results
 
 
 def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:

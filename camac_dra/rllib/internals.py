@@ -11,6 +11,7 @@ import torch
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.core.learner.learner import Learner
+from ray.rllib.core.learner.learner_group import LearnerGroup
 from ray.rllib.core.learner.training_data import TrainingData
 from ray.rllib.env.env_runner_group import EnvRunnerGroup
 from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
@@ -58,10 +59,10 @@ def connector_pipelines(runner: MultiAgentEnvRunner) -> tuple[Any, Any]:
     return runner._env_to_module, runner._module_to_env
 
 
-def healthy_actors(group: EnvRunnerGroup) -> list[Any]:
-    """Return the healthy remote env runners. The group's own calls cannot be awaited singly or cancelled."""
-    actors = group._worker_manager.actors()
-    return [actors[index] for index in group.healthy_env_runner_ids()]
+def healthy_actors(group: EnvRunnerGroup | LearnerGroup) -> list[Any]:
+    """Return a group's healthy remote actors. Its own calls cannot be awaited singly or cancelled."""
+    manager = group._worker_manager
+    return [manager.actors()[index] for index in manager.healthy_actor_ids()]
 
 
 def unhealthy_actors(group: EnvRunnerGroup) -> dict[int, Any]:

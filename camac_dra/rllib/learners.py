@@ -18,10 +18,10 @@ from ray.rllib.core.learner.training_data import TrainingData
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.policy.sample_batch import MultiAgentBatch
 
+from camac_dra.rllib.failures import OtherLearnerError
 from camac_dra.rllib.internals import make_train_batch
 from camac_dra.rllib.minibatches import BatchSize, epoch_minibatches, minibatches
 from camac_dra.training.distributed.connections import INTERFACE_VARIABLE, interface_of
-from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
 LOG_TEMPERATURES = "log_temperatures"  # key in the state of a `Resumable`
@@ -154,7 +154,7 @@ class WholeEpochs(MaskedLoss):
         if self.config.num_learners > 1:
             torch.distributed.all_reduce(maxima, torch.distributed.ReduceOp.MAX)
         if maxima[:, -1].any():
-            raise failure or TrainingDivergedError(
+            raise failure or OtherLearnerError(
                 "another learner failed to build its train batch. See that learner's error for the cause"
             )
         merged = zip(names, maxima.tolist(), strict=True)

@@ -30,7 +30,7 @@ from camac_dra.rllib.strict import PROBE_TIMEOUT, raise_without_env_runners, wit
 from camac_dra.training.rollout.worker_pool import STOP_TIMEOUT, warn_of_late_workers
 from camac_dra.training.worker_start import constructor_failure, remote_failure
 from camac_dra.utils.cluster.actor_watch import ActorWatch
-from camac_dra.utils.cluster.nodes import free_resources
+from camac_dra.utils.cluster.nodes import free_resources, learner_bundle
 from camac_dra.utils.cluster.ray_internals import ActorRecord, actor_id
 from camac_dra.utils.cluster.ray_session import in_short
 from camac_dra.utils.config.requirements import sampled
@@ -148,21 +148,24 @@ class AlgorithmProcesses:
             self._watch.kill_all()
 
 
-def processes_that_fit(training: TrainingConfig, *, after_loss: bool) -> tuple[int, int] | None:
+def processes_that_fit(
+    training: TrainingConfig, num_envs: int, *, after_loss: bool
+) -> tuple[int, int] | None:
     """Return the numbers of workers and learners to start with, or None if no worker has room after a loss.
 
-    Learners get their cores first. After a loss, they leave one to a worker; with none, the driver learns.
+    Learners get their cores first. After a loss, they leave enough to workers, which have ``num_envs`` each,
+    that every learner gets an environment. Without a core, the driver learns.
 
     Raises:
         ClusterError: no GPU is left for a learner.
     """
     workers, learners = training.num_workers, training.num_learners
-    resource, share = ("GPU", training.num_gpus) if training.num_gpus else ("CPU", 1.0)
+    ((resource, share),) = learner_bundle(training).items()
     wanted = {"CPU": float(workers), "GPU": 0.0}
     wanted[resource] += learners * share
     free = free_resources(wanted, RELEASE_TIMEOUT)
     if after_loss:
-        spare = free[resource] - (resource == "CPU" and workers > 0)
+        spare = free[resource] * (num_envs / (num_envs + 1) if resource == "CPU" and workers else 1.0)
         learners = max(0, min(learners, math.floor(round(spare / share, 4))))
         if resource == "GPU" and training.num_learners and not learners:
             raise ClusterError("no GPU is left for a learner")
@@ -177,17 +180,16 @@ def processes_that_fit(training: TrainingConfig, *, after_loss: bool) -> tuple[i
 def _config_for(
     run: Config, team: PolicyMapping, steps_done: int, workers: int, learners: int
 ) -> AlgorithmConfig:
-    """Return a configuration for these numbers of processes. A worker's share stays that of the run."""
+    """Return a configuration for these numbers of processes. Each one's environments stay the run's."""
+    training = run.training
     fitted = run
-    if (workers, learners) != (run.training.num_workers, run.training.num_learners):
+    if (workers, learners) != (training.num_workers, training.num_learners):
         num_envs, steps = sampled(run)
-        learners = min(learners, num_envs * max(1, workers))
+        learners = learners if training.learners_sample else min(learners, num_envs * max(1, workers))
         sizes = {"num_workers": workers, "num_learners": learners, "num_envs": num_envs}
-        fitted = run.with_value(
-            "training", run.training.model_copy(update=sizes | {"fragment_length": steps})
-        )
+        fitted = run.with_value("training", training.model_copy(update=sizes | {"fragment_length": steps}))
     config = algorithm_config(fitted, team, steps_done)
-    if workers < run.training.num_workers:
+    if workers < training.num_workers:
         config.environment(env_config={"run": run})
         config.env_runners(env_runner_cls=with_mixin(_CountsLatecomers, config.env_runner_cls))
     if learners > 1:

@@ -1,12 +1,13 @@
 """The translation of a run's settings into an RLlib configuration."""
 
+import math
 from typing import Any
 
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.appo import APPOConfig
 from ray.rllib.algorithms.dqn import DQNConfig
 from ray.rllib.algorithms.impala import IMPALAConfig
-from ray.rllib.algorithms.ppo import PPOConfig
+from ray.rllib.algorithms.ppo import PPO, PPOConfig
 from ray.rllib.algorithms.sac import SACConfig
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModuleSpec
@@ -31,6 +32,7 @@ from camac_dra.rllib.run_sampling import (
     RunThreads,
     TimedEnvRunner,
 )
+from camac_dra.rllib.sampling_learners import SamplesInLearners, learners_sample
 from camac_dra.rllib.scaling import ClippedScaling, ObservationScaling
 from camac_dra.rllib.strict import make_strict, with_mixin
 from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
@@ -73,11 +75,19 @@ class _ByFragments(PPOConfig):
     @property
     def total_train_batch_size(self) -> int:
         """Return the number of environment steps per iteration."""
-        return int(max(1, self.num_env_runners) * self.num_envs_per_env_runner * self.rollout_fragment_length)
+        runners = self.num_learners if learners_sample(self) else max(1, self.num_env_runners)
+        return int(runners * self.num_envs_per_env_runner * self.rollout_fragment_length)
 
 
 class _PPOByFragments(_ByFragments, PPOArrays):
     """The same with arrays."""
+
+
+class _RecurrentByFragments(_ByFragments):
+    """The same with RLlib's own env runner."""
+
+    def __init__(self) -> None:
+        super().__init__(with_mixin(SamplesInLearners, PPO))
 
 
 class _SeededSpec(NetworkSpec):
@@ -105,7 +115,7 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     if training.normalize_observations:
         callbacks += _SCALING_CALLBACKS[training.rescaled_features]
     num_envs, steps = sampled(run)
-    total_envs = num_envs * max(1, training.num_workers)
+    total_envs = num_envs * max(1, training.num_samplers)
     if training.num_learners > total_envs:
         raise ConfigurationError(
             f"training.num_learners: must be at most the total number of environments ({total_envs}), got "
@@ -138,6 +148,8 @@ def algorithm_config(run: Config, team: PolicyMapping, steps_done: int = 0) -> A
     config.env_runners(env_runner_cls=with_mixin(TimedEnvRunner, config.env_runner_cls))
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=num_envs)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
+    # Every learner gets the same observation scaling, so a minibatch need not begin by exchanging it.
+    config.framework(torch_ddp_kwargs={"broadcast_buffers": False})
     # A resumed run must not repeat its first episodes.
     config.debugging(seed=(training.seed + steps_done) % 2**32)
     config.reporting(
@@ -190,14 +202,14 @@ def _configure_ppo(config: PPOConfig, run: Config, num_agents: int) -> None:
     num_envs, steps = sampled(run)
     if isinstance(config, _ByFragments):
         config.env_runners(rollout_fragment_length=steps)
-    env_steps = num_envs * max(1, training.num_workers) * steps
-    rows = env_steps * num_agents
-    rows //= max(1, training.num_learners)
+    learners = max(1, training.num_learners)
+    rows = num_envs * max(1, training.num_samplers) * steps * num_agents // learners
+    minibatch_size = min(math.ceil(training.batch_size / learners), rows)
     if isinstance(config, PPOAuctions):
         config.training(**training.model_dump(include=set(AUCTION_OPTIONS)))
     else:
         config.training(lambda_=training.gae_lambda, vf_clip_param=float("inf"))
-    config.training(train_batch_size_per_learner=rows, minibatch_size=min(training.batch_size, rows))
+    config.training(train_batch_size_per_learner=rows, minibatch_size=minibatch_size)
     config.training(num_epochs=training.num_epochs or 4)
 
 
@@ -267,7 +279,7 @@ _CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
     "SAC": SACConfig,
 }
 _RECURRENT_CONFIG_CLASSES: dict[str, type[AlgorithmConfig]] = {
-    "PPO": _ByFragments,
+    "PPO": _RecurrentByFragments,
     "APPO": APPOConfig,
     "IMPALA": IMPALAConfig,
 }

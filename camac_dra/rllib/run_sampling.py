@@ -4,6 +4,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+import numpy as np
 import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.columns import Columns
@@ -130,7 +131,11 @@ class RunThreads:
 
 
 class TimedEnvRunner(RunThreads, ReportingEnvRunner):
-    """Env runner that reports its `WorkTime` with each sample, if it is a worker."""
+    """Env runner that reports its `WorkTime` with each sample, if it is a worker.
+
+    It reports the agents' returns as one array per episode, and their steps as one sum. RLlib's four
+    statistics per agent would take a tenth of an iteration with 1,000 agents.
+    """
 
     def sample(self, **kwargs: Any) -> list[Any]:
         """Return the samples, and add the period since the previous ones to the training results."""
@@ -140,3 +145,13 @@ class TimedEnvRunner(RunThreads, ReportingEnvRunner):
             WORK_CLOCK.add(time.monotonic() - started)
             self.metrics.log_value("work_time", WORK_CLOCK.take(), reduce="item_series")
         return samples
+
+    def _log_episode_metrics(
+        self, length: int, ret: float, sec: float, agents: Mapping[str, float], *others: Any, **named: Any
+    ) -> None:
+        super()._log_episode_metrics(length, ret, sec)
+        returns = np.array([agents.get(agent, 0.0) for agent in self.config.env_config[TEAM].agent_ids])
+        self.metrics.log_value("returns", returns, reduce="item_series")
+
+    def _log_step_counts(self, env_steps: int, by_agent: dict[str, int], by_module: dict[str, int]) -> None:
+        super()._log_step_counts(env_steps, {"all": sum(by_agent.values())}, by_module)

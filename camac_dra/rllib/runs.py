@@ -12,6 +12,7 @@ from typing import Any
 import numpy as np
 import torch
 from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.utils.metrics import ENV_RUNNER_SAMPLING_TIMER, LEARNER_UPDATE_TIMER, TIMERS
 from ray.rllib.utils.replay_buffers.multi_agent_episode_buffer import MultiAgentEpisodeReplayBuffer
 
 from camac_dra.models.acting import JointPolicy
@@ -23,6 +24,7 @@ from camac_dra.rllib.auction_episodes import NUM_BIDS
 from camac_dra.rllib.internals import healthy_actors
 from camac_dra.rllib.learners import LOG_TEMPERATURES
 from camac_dra.rllib.processes import AlgorithmProcesses, processes_that_fit
+from camac_dra.rllib.sampling_learners import learners_sample
 from camac_dra.rllib.scaling import weights_with_scaling
 from camac_dra.rllib.strict import EnvRunnersDownError, raise_learner_failure
 from camac_dra.training.distributed.workers import MAX_FAILURES
@@ -30,11 +32,16 @@ from camac_dra.training.initial_agents import InitialAgents
 from camac_dra.training.metrics import CONFLICTS, Counters
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.training_loop import GRACE_SECONDS, IDLE_SECONDS
+from camac_dra.utils.cluster.nodes import OpenRequest, learner_bundle
 from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
+from camac_dra.utils.config.requirements import sampled
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ClusterError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.signals import Interrupter
 
+MAX_RESTART_SHARE = 0.25  # of the time, for restarts that take returning machines back
+ADVICE_SECONDS = 20.0  # of training, before its times are judged
 # The project's metric names, mapped to RLlib's
 _METRIC_KEYS = {
     "loss": "total_loss",
@@ -58,7 +65,8 @@ class RLlibTraining:
     A resumed run starts new episodes, and DQN and SAC start with an empty replay buffer.
 
     This process keeps a copy of the learner's state after every iteration. If a learner is lost, training
-    continues from that copy, with as many processes as the remaining machines have room for.
+    continues from that copy, with as many processes as the remaining machines have room for. It
+    keeps asking the cluster for the missing learners, and takes them back between two iterations.
 
     Attributes:
         team: the agents and their policy mapping.
@@ -86,6 +94,9 @@ class RLlibTraining:
         self._loss: str | None = None  # what was lost last
         self._failures = 0  # losses since the last complete iteration
         self._outage = OutageTimer(config.training)
+        self._request = OpenRequest()  # for the processes that have had no room
+        self._missing_learners = 0
+        self._earliest_restart = 0.0  # that takes them back
         self._wait_for_start()
         if initial is not None:
             self._load_agents(initial)
@@ -121,6 +132,9 @@ class RLlibTraining:
         self._learner_state()
         if self._processes is not None:
             self._processes.check_latecomers()
+            if time.monotonic() > self._earliest_restart and self._request.has_grant():
+                logger.warning("There is room for more learners. Restarting RLlib's processes with them")
+                self.stop()
         outcome = self._interrupter.call(lambda: self._attempt(self._iterate))
         if outcome is None:
             return {}
@@ -131,14 +145,16 @@ class RLlibTraining:
         for warning in _logged_items(runner_results, "warnings"):
             logger.warning("%s", warning)
         self.episodes = _logged_items(runner_results, "measures")
-        agent_returns = runner_results.get("agent_episode_returns_mean", {})
-        self.returns = self.returns[:0]
-        if self.episodes:  # otherwise, RLlib's means are NaN
-            self.returns = np.array([[agent_returns.get(agent, 0.0) for agent in self.team.agent_ids]])
+        returns = _logged_items(runner_results, "returns")
+        if self.episodes and not returns:  # an auction's runner logs only the means
+            means = runner_results["agent_episode_returns_mean"]
+            returns = [[means.get(agent, 0.0) for agent in self.team.agent_ids]]
+        self.returns = np.reshape(returns, (-1, len(self.team.agent_ids)))
         self.counters.iterations += 1
         self.counters.env_steps += int(runner_results.get("num_env_steps_sampled", 0))
         self.counters.agent_steps += _agent_steps(runner_results)
         self.counters.episodes += len(self.episodes)
+        self._advise_learners(result)
         learners = {
             policy: {
                 name: learner_results[key] for name, key in _METRIC_KEYS.items() if key in learner_results
@@ -158,7 +174,9 @@ class RLlibTraining:
         return joint_policy(self._run, self.team, self._learner_state()["weights"])
 
     def workers(self) -> list[Any]:
-        """Return the Ray actors of the healthy env runners."""
+        """Return the Ray actors that sample: the healthy env runners, or else any learners that do."""
+        if learners_sample(self.rllib.config):
+            return [] if self._processes is None else healthy_actors(self.rllib.learner_group)
         return healthy_actors(self.rllib.env_runner_group)
 
     def get_training_state(self) -> dict[str, Any]:
@@ -182,9 +200,22 @@ class RLlibTraining:
 
     def stop(self) -> None:
         """Stop all of the algorithm's processes."""
+        self._request.withdraw()
         processes, self._processes = self._processes, None
         if processes is not None:
             processes.stop()
+
+    def _advise_learners(self, result: Mapping[str, Any]) -> None:
+        """Name ``training.num_learners`` once, if PPO's workers mostly wait for the update."""
+        training = self._run.training
+        alternative = training.model_copy(update={"num_workers": 0, "num_learners": training.num_workers})
+        if not alternative.learners_sample or training.num_gpus or result["time_total_s"] < ADVICE_SECONDS:
+            return
+        if result[TIMERS][LEARNER_UPDATE_TIMER] > result[TIMERS][ENV_RUNNER_SAMPLING_TIMER]:
+            warn_once(
+                "The workers mostly wait for the update, which they cannot divide. Learners that sample "
+                f"divide both: use --num_workers 0 --training.num_learners {training.num_workers}"
+            )
 
     # The learner's state
 
@@ -280,11 +311,22 @@ class RLlibTraining:
         return None
 
     def _prepare(self) -> AlgorithmProcesses | None:
-        sizes = processes_that_fit(self._run.training, after_loss=self._loss is not None)
-        return sizes and AlgorithmProcesses(self._run, self.team, self.counters.env_steps, *sizes)
+        if self._request.groups and not self._request.has_grant():
+            return None
+        self._request.withdraw()
+        sizes = processes_that_fit(
+            self._run.training, sampled(self._run)[0], after_loss=self._loss is not None
+        )
+        if sizes is None:
+            self._request = OpenRequest([{"CPU": 1.0}])  # for a worker
+            return None
+        self._missing_learners = self._run.training.num_learners - sizes[1]
+        return AlgorithmProcesses(self._run, self.team, self.counters.env_steps, *sizes)
 
     def _start(self, processes: AlgorithmProcesses) -> None:
+        started = time.monotonic()
         self.rllib = processes.build()
+        self._earliest_restart = started + (time.monotonic() - started) / MAX_RESTART_SHARE
         if self._latest is not None:
             self._send_state(self._latest)
         if self._replay_buffer is None and self.rllib.local_replay_buffer is not None:
@@ -294,6 +336,7 @@ class RLlibTraining:
         if learners < wanted:
             where = f"with {learners} of {wanted} learners" if learners else "in the main process"
             logger.warning("There is no room for all learners, so learning continues %s", where)
+        self._request = OpenRequest([learner_bundle(self._run.training)] * self._missing_learners)
 
     def _give_up(self, loss: str) -> None:
         """End the processes that are left, so that the next attempt starts new ones."""

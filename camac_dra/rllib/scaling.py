@@ -4,7 +4,7 @@ This project's own trainer, which does not use RLlib's algorithms, scales observ
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 from functools import partial
 from typing import Any
 
@@ -22,6 +22,8 @@ from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
 from camac_dra.rllib.auction_episodes import AuctionEpisodes
 from camac_dra.rllib.episodes import ArrayEpisodes, without_mask
+from camac_dra.rllib.failures import on_learners
+from camac_dra.rllib.sampling_learners import on_env_runners
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 _MOMENTS = "observation_moments"  # key of the env runners' metrics
@@ -134,7 +136,7 @@ class ObservationScaling(RLlibCallback):
         result = result or {}
         results = result.get(LEARNER_RESULTS, {})
         updated = {name for name, metrics in results.items() if metrics.get(NUM_MODULE_STEPS_TRAINED, 0) > 0}
-        trained = _on_learners(algorithm, lambda learner: _trained_moments(learner, updated))
+        trained = on_learners(algorithm, lambda learner: _trained_moments(learner, updated))[0]
         for name, current in trained.items():
             self._adopt(name, current)
         changed = set()
@@ -142,7 +144,7 @@ class ObservationScaling(RLlibCallback):
         if _samples_during_learning(algorithm.config):
             reports = force_list(result.get(ENV_RUNNER_RESULTS, {}).pop(_MOMENTS, None))
         else:
-            reports = algorithm.env_runner_group.foreach_env_runner(_pop_moments)
+            reports = on_env_runners(algorithm, _pop_moments)
             groups.append(algorithm.env_runner_group)
         for runner_moments in reports:
             for name, sampled in runner_moments.items():
@@ -154,7 +156,7 @@ class ObservationScaling(RLlibCallback):
         if changed:
             moments = {name: self._moments[name].without_outliers() for name in changed}
             apply = partial(_apply_moments, moments=moments, only_clipped=self._only_clipped)
-            self._applied |= _on_learners(algorithm, lambda learner: apply(learner.module))
+            self._applied |= on_learners(algorithm, lambda learner: apply(learner.module))[0]
             for group in filter(None, groups):
                 group.foreach_env_runner(lambda runner: apply(runner.module))
 
@@ -179,16 +181,6 @@ def _samples_during_learning(config: Any) -> bool:
     Nothing may wait for them, so their moments travel with their metrics, and return with their weights.
     """
     return isinstance(config, IMPALAConfig) and config.num_env_runners > 0 and not config.in_evaluation
-
-
-def _on_learners(
-    algorithm: Any, call: Callable[[Any], dict[str, RunningMoments]]
-) -> dict[str, RunningMoments]:
-    """Call a function with every learner, and return the first one's answer."""
-    answer = next(iter(algorithm.learner_group.foreach_learner(call))).get()
-    if isinstance(answer, Exception):  # of a remote learner
-        raise answer
-    return answer
 
 
 def _trained_moments(learner: Any, updated: set[str]) -> dict[str, RunningMoments]:

@@ -17,7 +17,7 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.env.env_runner_group import EnvRunnerGroup
 
-from camac_dra.rllib.failures import ReportingEnvRunner, raise_reported_errors
+from camac_dra.rllib.failures import ReportingEnvRunner, on_learners, raise_reported_errors
 from camac_dra.rllib.learners import MaskedLoss, Resumable
 from camac_dra.utils.errors import CamacError, ConfigurationError, TrainingDivergedError
 
@@ -154,9 +154,7 @@ def raise_learner_failure(algorithm: Algorithm) -> None:
     If the failure was a non-finite loss, gradient or weight, the error is a `TrainingDivergedError`. A lost
     learner raises Ray's error.
     """
-    for result in algorithm.learner_group.foreach_learner(_get_failure):
-        if (failure := result.get()) is not None:
-            raise failure
+    on_learners(algorithm, _get_failure)
 
 
 def _get_failure(learner: _StrictLearner) -> Exception | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import asdict, replace
 from typing import TYPE_CHECKING, Any, Protocol
@@ -27,6 +27,7 @@ from camac_dra.training.rollout.interface import LocalRollout, Rollout
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.cluster.work_time import WAITING_SHARE, waiting_share
+from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
@@ -140,7 +141,7 @@ class ArrayAlgorithm:
         self.off_policy_lag = 0.0
         self.stopping = False
         self.num_envs = learner.sampled(config)[0]
-        _warn_of_larger_iterations(config, learner)
+        _warn_of_larger_iterations(config, learner.sampled)
         self._rollout = self._start_rollout(config, factory, central)
         self.send_weights()
         self._outage = OutageTimer(config.training)
@@ -363,22 +364,20 @@ class ArrayAlgorithm:
         return warning if lost is None else f"{warning}. {lost}"
 
 
-def _warn_of_larger_iterations(config: Config, learner: Learner) -> None:
-    """Warn if rounding up the workers' shares of the environments enlarges an iteration noticeably."""
-    workers = config.training.num_workers
-    if workers < 2 or config.training.num_envs is not None:
+def _warn_of_larger_iterations(config: Config, sampled: Callable[[Config], tuple[int, int]]) -> None:
+    """Warn if rounding up each process's share of the environments enlarges an iteration noticeably."""
+    count = config.training.num_samplers
+    if count < 2 or config.training.num_envs is not None:
         return
-    undivided = learner.sampled(config.with_value("training.num_workers", 1))[0]
-    total = workers * learner.sampled(config)[0]
+    undivided = sampled(config.with_value("training.num_workers", 1))[0]
+    total = count * sampled(config)[0]
     if total > MAX_SILENT_GROWTH * undivided:
+        kind = "learners" if config.training.learners_sample else "workers"
         logger.warning(
-            "%d workers run %d environments instead of %d, because each one's share is rounded up. The run "
-            "therefore makes fewer updates. Use fewer workers, or raise training.num_episodes by a factor "
-            "of %.1f",
-            workers,
-            total,
-            undivided,
-            total / undivided,
+            "%s",
+            f"{count} {kind} run {total} environments instead of {undivided}, because each one's share is "
+            f"rounded up. The run therefore makes fewer updates. Use fewer {kind}, or raise "
+            f"training.num_episodes by a factor of {total / undivided:.1f}",
         )
 
 
@@ -429,6 +428,8 @@ def make_algorithm(
         learner = learner_class_for(config)(config, team)
         _load_into(learner, initial)
         return ArrayAlgorithm(config, vector_factory(config, team), learner)
+    if config.training.learners_sample:
+        _warn_of_larger_iterations(config, sampled)
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 

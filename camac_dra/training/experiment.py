@@ -156,18 +156,13 @@ class Experiment(AbstractContextManager["Experiment"]):
                 from camac_dra.utils.cluster.nodes import wait_for_training_resources  # these two load Ray
 
                 wait_for_training_resources(training)
-            if training.num_workers:
-                options.display.say(
-                    f"Starting {training.num_workers} worker{'s' * (training.num_workers > 1)} on Ray"
-                )
-            if options.address is None and training.num_workers > available_cores():
-                logger.warning(
-                    "There are more workers (%d) than cores (%d), which slows training down. Use "
-                    "--num_workers %d or fewer",
-                    training.num_workers,
-                    available_cores(),
-                    available_cores(),
-                )
+            count, kind = training.num_samplers, "learner" if training.learners_sample else "worker"
+            if count:
+                options.display.say(f"Starting {count} {kind}{'s' * (count > 1)} on Ray")
+            if options.address is None and count > (cores := available_cores()):
+                option = "--training.num_learners" if training.learners_sample else "--num_workers"
+                excess = f"There are more {kind}s ({count}) than cores ({cores}), which slows training down"
+                logger.warning("%s. Use %s %d or fewer", excess, option, cores)
             seed_global_generators(training.seed)
             self.algorithm: TrainingAlgorithm
             if options.address is not None and training.num_gpus and not training.num_learners:
@@ -201,7 +196,7 @@ class Experiment(AbstractContextManager["Experiment"]):
                 check_no_credentials(url, setting, "Let your code read them from an environment variable")
         outputs = OutputWatch(config)
         config = fit_run_to_data(config)
-        probes_later = is_spread(config.training.num_workers)  # with the workers' help
+        probes_later = is_spread(config.training.num_samplers)  # with the workers' help
         with spare_processes():
             team = check_training_setup(config, gpu_elsewhere=options.address is not None)
             if not probes_later:

@@ -541,10 +541,10 @@ class TrainingLoop:
     def _title(self) -> str:
         environment = self.config.environment
         training = self.config.training
-        workers = training.num_workers
-        where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} workers")
+        workers, kind = training.num_samplers, "learners" if training.learners_sample else "workers"
+        where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} {kind}")
         if environment.own_process:
-            where = "in their own processes" + f" beside each of {workers} workers" * (workers > 1)
+            where = "in their own processes" + f" beside each of {workers} {kind}" * (workers > 1)
         if workers and (started := len(self.algorithm.workers())) < workers:
             where += f" ({started} started so far)"
         envs = self.algorithm.num_envs
@@ -590,4 +590,4 @@ class TrainingLoop:
 
 def spread_over(algorithm: TrainingAlgorithm, config: Config) -> AbstractContextManager[None]:
     """Return a block in which evaluations use the workers of ``algorithm``."""
-    return spreading(config.training.num_workers, algorithm.workers)
+    return spreading(config.training.num_samplers, algorithm.workers)

@@ -57,7 +57,7 @@ def check_workers(config: Config, workers: Sequence[Any]) -> None:
     if not (workers and config.training.check_workers):
         return
     variants = [config]
-    if is_spread(config.training.num_workers):
+    if is_spread(config.training.num_samplers):
         variants += [variant for variant in (config.for_validation(), config.held_out()) if variant != config]
     try:
         by_node = _one_per_node(workers)

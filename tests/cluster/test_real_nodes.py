@@ -168,13 +168,30 @@ def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
         s3.signal("KILL")
 
 
-@pytest.mark.parametrize("fault", ["kill", "cut"])
-def test_rllib_goes_on_without_the_node_of_a_learner_and_stops_while_stuck(machines, fault):
+def test_learners_that_sample_go_on_without_a_node_that_is_cut_off_and_take_it_back(machines):
+    machines.start_ray(dict.fromkeys((1, 2, 3), "--num-cpus=1"))
+    with Training(machines, f"--training.trainer rllib --training.num_learners 3 {ON_CLUSTER}") as training:
+        training.sampled_by(3, 300.0)
+        machines.do("cut", 3)
+        training.sampled_by(2, 300.0)
+        machines.do("heal", 3)
+        machines.do("kill", 3)  # Ray may have given the node up by now
+        machines.restart(3)
+        training.sampled_by(3, 300.0)
+        training.signal("TERM")
+        assert training.wait(60.0) == 143
+    output = training.output()
+    assert "Lost a learner on n3 (10.77.0.3)" in output
+    assert "learning continues with 2 of 3 learners" in output
+    assert "Traceback" not in output
+
+
+def test_rllib_goes_on_without_the_node_of_a_learner_and_stops_while_stuck(machines):
     machines.start_ray(dict.fromkeys((1, 2, 3), "--num-cpus=1"))
     with LearnersOnNodes(machines) as training:
         training.sampled_by(1, 300.0)
         lost = training.node_of_a_learner()
-        machines.do(fault, lost)
+        machines.do("kill", lost)
         training.continues()
         machines.do("cut", 5 - lost)  # it has the worker or the remaining learner
         training.signal("TERM")

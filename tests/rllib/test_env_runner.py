@@ -184,7 +184,7 @@ class StepCallback(RLlibCallback):
             r"environment: CustomStep\.step is never called with PPOArrays",
         ),
         (
-            lambda c: c.learners(num_learners=5),
+            lambda c: c.learners(num_learners=5).env_runners(num_env_runners=1),
             r"num_learners: must be at most the number of environments, 4 .* got 5",
         ),
         (lambda c: c.callbacks(lambda: StepCallback()), r"callbacks: on_episode_step is never"),  # noqa: PLW0108

@@ -169,6 +169,8 @@ def test_workers_join_when_cores_become_free(
         ({"num_workers": 4, "num_learners": 2}, {"CPU": 2}, (1, 1)),
         ({"num_workers": 4, "num_learners": 2}, {"CPU": 1}, (1, 0)),
         ({"num_workers": 4, "num_learners": 2}, {"CPU": 0}, None),
+        ({"num_workers": 2, "num_learners": 6, "num_envs": 3}, {"CPU": 6}, (2, 4)),
+        ({"num_workers": 4, "num_learners": 4, "num_envs": 1}, {"CPU": 5}, (3, 2)),
         ({"num_workers": 0, "num_learners": 2}, {"CPU": 0}, (0, 0)),
         ({"num_workers": 2, "num_learners": 4, "num_gpus": 0.1}, {"CPU": 2, "GPU": 0.3}, (2, 3)),
     ],
@@ -177,8 +179,8 @@ def test_processes_shrink_to_the_cores_that_a_loss_leaves(
     settings: dict[str, Any], free: dict[str, float], sizes: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(processes, "free_resources", lambda *_: free)
-    run = build_config({"training": {"trainer": "rllib"}})
-    assert processes.processes_that_fit(run.training.model_copy(update=settings), after_loss=True) == sizes
+    training = build_config({"training": {"trainer": "rllib"}}).training.model_copy(update=settings)
+    assert processes.processes_that_fit(training, training.num_envs or 32, after_loss=True) == sizes
 
 
 def run_config(folder: Path, settings: dict[str, Any]) -> Any:

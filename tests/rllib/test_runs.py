@@ -18,6 +18,7 @@ from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
+from tests.rllib.test_strict import training
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
@@ -112,8 +113,21 @@ def test_an_iteration_is_one_fragment_per_environment_even_if_agents_are_absent(
     assert training.counters.agent_steps < 2 * 24 * config.environment.num_agents / 2
 
 
+@pytest.mark.slow
+@pytest.mark.usefixtures("ray_cluster")
+@pytest.mark.parametrize("settings", [{}, {"model.recurrent_size": 4}], ids=["arrays", "episodes"])
+@pytest.mark.parametrize("num_envs", [1, 3])
+def test_a_run_reports_each_agents_return_in_each_episode(settings: dict[str, Any], num_envs: int) -> None:
+    with training("PPO", settings | {"training.num_envs": num_envs}) as trainer:
+        while not trainer.episodes:
+            trainer.train()
+    assert trainer.returns.shape == (num_envs, len(trainer.team.agent_ids))
+    assert trainer.returns.sum(axis=1) == pytest.approx([episode["reward"] for episode in trainer.episodes])
+    assert trainer.counters.agent_steps == trainer.counters.env_steps * len(trainer.team.agent_ids)
+
+
 def test_number_of_learners_must_be_at_most_the_number_of_environments() -> None:
-    settings = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
+    settings = {"trainer": "rllib", "num_learners": 2, "num_workers": 1, "num_envs": 1}
     config = build_config({"training": settings, "model": {"recurrent_size": 4}})
     with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* \(1\), got 2"):
         algorithm_config(config, check_training_setup(config))

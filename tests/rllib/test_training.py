@@ -193,7 +193,7 @@ class PartlyInactive(RLlibEnvironment):
 def test_two_learners_keep_equal_weights_with_uneven_batches(name: str, ray_cluster: Any) -> None:
     """Covers an uneven split of environments, and an agent inactive in all environments of one learner."""
     config = small(name, "per_agent").environment(PartlyInactive)
-    config.env_runners(num_envs_per_env_runner=3)
+    config.env_runners(num_envs_per_env_runner=3, num_env_runners=int(name == "PPOArrays"))
     config.learners(num_learners=2, num_gpus_per_learner=0)
     algorithm = config.build_algo()
     try:

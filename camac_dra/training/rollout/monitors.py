@@ -68,7 +68,7 @@ class ConstancyMonitor:
     def __init__(self, config: Config, agent_ids: Sequence[str], reads_rewards: bool) -> None:
         self._reads_rewards = reads_rewards
         training = config.training
-        early = int(EARLY_SHARE * training.num_episodes / max(1, training.num_workers))
+        early = int(EARLY_SHARE * training.num_episodes / max(1, training.num_samplers))
         self._episodes_due = min(MAX_EARLY_EPISODES, max(MIN_EARLY_EPISODES, early))
         self._episodes = 0
         self._agent_ids = agent_ids

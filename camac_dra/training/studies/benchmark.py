@@ -44,9 +44,9 @@ from camac_dra.training.studies.tuning import (
     open_trial,
     prepare_trial_process,
     run_tuner,
+    wait_for_trials,
 )
 from camac_dra.training.worker_start import local_failure
-from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import in_short, ray_session, resources_of
 from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -249,10 +249,7 @@ def execute_runs(
         stack.enter_context(session)
         shared = None
         if address is not None:
-            largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config
-            wait_for_resources(
-                resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers"
-            )
+            wait_for_trials(uploaded)
             shared = stack.enter_context(closing(SharedFolder()))
         stack.enter_context(lock_directory(writable_directory(folder)))
         configs = {name: as_yaml(run.config) for name, run in pending.items()}

@@ -9,6 +9,7 @@ from ray.tune import ResultGrid, Tuner
 
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.persistence.run_directory import wait_until_unlocked
+from camac_dra.utils.cluster.nodes import wait_for_resources
 from camac_dra.utils.cluster.ray_session import quiet_ray, resources_of
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
@@ -25,6 +26,13 @@ def num_extra_processes(configs: Iterable[Config]) -> int:
     It is at least 1. With 0, the session would leave it to Tune to start Ray, which listens on the network.
     """
     return max(2, available_cores(), *(len(resources_of(config).bundles) for config in configs)) - 1
+
+
+def wait_for_trials(configs: Iterable[Config]) -> None:
+    """Wait, as `wait_for_resources` does, for room for the largest trial. Tune would wait in silence."""
+    largest = max(configs, key=lambda config: len(resources_of(config).bundles))
+    remedy = "fewer --num_workers or --training.num_learners"
+    wait_for_resources(resources_of(largest).bundles, largest.training.wait_limit, remedy)
 
 
 def run_tuner(tuner: Tuner) -> ResultGrid:

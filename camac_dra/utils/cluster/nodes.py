@@ -12,7 +12,12 @@ from typing import Any
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError
-from ray.util import get_current_placement_group, placement_group, remove_placement_group
+from ray.util import (
+    get_current_placement_group,
+    placement_group,
+    placement_group_table,
+    remove_placement_group,
+)
 
 from camac_dra import __version__
 from camac_dra.utils.cluster.ray_internals import free_resources_by_node
@@ -188,6 +193,26 @@ def wait_for_resources(bundles: Sequence[dict[str, float]], limit: float | None,
         remove_placement_group(group)
 
 
+class OpenRequest:
+    """A request for bundles that the cluster lacks, which an autoscaler sees until it is withdrawn.
+
+    Each bundle is one of the placement ``groups``, so that every machine that comes counts.
+    """
+
+    def __init__(self, bundles: Iterable[dict[str, float]] = ()) -> None:
+        """Ask for the ``bundles``. Those that are granted stay reserved until `withdraw`."""
+        self.groups = [placement_group([bundle]) for bundle in bundles]
+
+    def has_grant(self) -> bool:
+        """Return whether there is room for one of the bundles now."""
+        return any(placement_group_table(group)["state"] == "CREATED" for group in self.groups)
+
+    def withdraw(self) -> None:
+        """End the request, and free what it has been granted."""
+        while self.groups:
+            remove_placement_group(self.groups.pop())
+
+
 def _describe_shortage(bundles: Sequence[dict[str, float]], suggestion: str) -> tuple[str, str, bool]:
     """Return a message on the missing cores or GPUs, an option that avoids it, and whether it is final.
 
@@ -213,16 +238,22 @@ def can_autoscale() -> bool:
     return managed or "RAY_CLUSTER_NAME" in os.environ or os.path.exists(os.path.expanduser(LAUNCHER_CONFIG))
 
 
+def learner_bundle(training: TrainingConfig) -> dict[str, float]:
+    """Return the resources that one of RLlib's learners reserves."""
+    return {"GPU": training.num_gpus} if training.num_gpus else {"CPU": 1.0}
+
+
 def wait_for_training_resources(training: TrainingConfig) -> None:
     """Wait, as `wait_for_resources` does, for room for a run's learners and ``min_workers`` workers."""
     core = {"CPU": 1.0}
-    gpu = {"GPU": training.num_gpus}
     workers = min(training.num_workers, training.min_workers or 1)
-    learners = [gpu if training.num_gpus else core] * training.num_learners * (training.trainer == "rllib")
-    if core in learners:
+    learners = [learner_bundle(training)] * training.num_learners * (training.trainer == "rllib")
+    if training.learners_sample and core in learners:
+        suggestion = "--training.num_learners {}"
+    elif core in learners:
         option = "--min_workers" if workers > 1 else "--num_workers"
         suggestion = f"values for {option} and --training.num_learners that add up to at most {{}}"
     else:
         suggestion = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
-    learners = learners or [gpu] * (training.num_gpus > 0)
+    learners = learners or [learner_bundle(training)] * (training.num_gpus > 0)
     wait_for_resources([*learners, *[core] * workers], training.wait_limit, suggestion)

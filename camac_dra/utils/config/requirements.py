@@ -48,6 +48,7 @@ MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest 
     "training.total_envs": 1,
     "training.fragment_length": 1,
     "training.num_workers": 0,
+    "training.num_learners": 0,
     "training.batch_size": 1,
     "training.replay_buffer_size": 1,
     "training.evaluation_episodes": 1,
@@ -198,6 +199,8 @@ def estimate_training(
     if training.num_workers and sharing is not None and training.trainer == "own" and not training.num_gpus:
         fragments = 1 if networks == 1 else math.ceil(fragments / networks)  # owners receive others' rows
         learners = training.num_workers
+    elif training.learners_sample:
+        learners = training.num_learners
     rows *= fragments
     weights, units = _network_size(config, problem)
     fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(_stored_sizes(problem, features(config)))
@@ -221,7 +224,7 @@ def estimate_training(
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
         compiles_loops = bidding_spec(config.model.bidding).compiles_loops
         sampling += NUMBA * (compiles_loops or config.environment.has_indivisible_grants)
-        memory += training.num_workers * sampling + learners * (learning + networks * weights * WEIGHT)
+        memory += training.num_samplers * sampling + learners * (learning + networks * weights * WEIGHT)
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
     return ResourceEstimate(
         memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying))
@@ -281,9 +284,9 @@ def envs_per_worker(config: Config, default_total: int) -> int:
     training = config.training
     if training.num_envs is not None:
         return training.num_envs
-    if training.trainer == "rllib" and training.total_envs is None:
+    if training.trainer == "rllib" and training.total_envs is None and not training.learners_sample:
         return default_total
-    return math.ceil((training.total_envs or default_total) / max(1, training.num_workers))
+    return math.ceil((training.total_envs or default_total) / max(1, training.num_samplers))
 
 
 def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
@@ -325,8 +328,11 @@ def _route_bytes(config: Config, episodes: int) -> float:
     problem = config.environment
     if problem.dynamics.options.get("observation") != "own_route":
         return 0.0
-    copies = 2.0 + 2.0 * bool(config.training.num_workers or config.training.num_learners)
-    copies *= 1.0 + config.training.message_dropout * problem.num_agents / 8  # lossy bidders' own views
+    training = config.training
+    copies = 2.0 + 2.0 * bool(
+        (training.num_workers or training.num_learners) and not training.learners_sample
+    )
+    copies *= 1.0 + training.message_dropout * problem.num_agents / 8  # lossy bidders' own views
     return copies * ROUTE_ROW * episodes * problem.max_episode_length**2 / 2
 
 

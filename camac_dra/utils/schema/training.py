@@ -54,7 +54,7 @@ class TrainingConfig(Section):
     num_workers: CountOrZero = setting(
         0,
         "Set the number of worker processes, each of which samples and learns. With a replay buffer, a GPU "
-        "or RLlib's trainer, they only sample. With 0, the main process does all the work.",
+        "or RLlib's trainer, they only sample. With 0, the main process or the learners do the work.",
         resumable=True,
     )
     min_workers: Count | None = setting(
@@ -71,15 +71,15 @@ class TrainingConfig(Section):
     )
     total_envs: Count | None = setting(
         None,
-        "Set the number of environments that the workers divide among themselves, rounding up. If null, it "
-        "is 32, or fewer when there are many agents; RLlib's trainer does not divide that default, but gives "
-        "it to every worker.",
+        "Set the number of environments that the workers, or the learners that sample, divide among "
+        "themselves, rounding up. If null, it is 32, or fewer when there are many agents; RLlib's workers do "
+        "not divide that default, but get it each.",
         If.DIVIDED_ENVS,
     )
     num_envs: Count | None = setting(
         None,
-        "Set the number of environments per worker, instead of a share of total_envs. Each added worker then "
-        "makes the iterations larger and fewer.",
+        "Set the number of environments per worker or learner that samples, instead of a share of "
+        "total_envs. Each added one then makes the iterations larger and fewer.",
     )
     fragment_length: Count | None = setting(
         None,
@@ -129,7 +129,8 @@ class TrainingConfig(Section):
     num_learners: CountOrZero = setting(
         0,
         "Set the number of learner processes, each of which uses num_gpus. With 0, the main process does "
-        "the learning.",
+        "the learning. Several learners of PPO or AuctionPPO divide batch_size and, if there are no workers, "
+        "also sample, in place of workers.",
         If.RLLIB,
         resumable=True,
     )
@@ -341,6 +342,17 @@ class TrainingConfig(Section):
         If.DQN,
         resumable=True,
     )
+
+    @property
+    def learners_sample(self) -> bool:
+        """Whether RLlib's learners play their own environments."""
+        is_ppo = self.trainer == "rllib" and self.algorithm in ("PPO", AUCTION_PPO)
+        return is_ppo and self.num_learners > 1 and not self.num_workers
+
+    @property
+    def num_samplers(self) -> int:
+        """The number of further processes that sample, which also play the episodes of evaluations."""
+        return self.num_learners if self.learners_sample else self.num_workers
 
     @property
     def min_evaluation_interval(self) -> int | None:

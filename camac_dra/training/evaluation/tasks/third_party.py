@@ -198,7 +198,7 @@ class ThirdPartyTask(Task):
         from camac_dra.training.evaluation.third_party.repeats import plays_a_sequence
 
         training = self.config.training
-        is_required = self.isolated or is_spread(training.num_workers)
+        is_required = self.isolated or is_spread(training.num_samplers)
         return is_required or plays_a_sequence(self.config.environment, training.evaluation_episodes)
 
     def describe(self) -> str:
