@@ -36,6 +36,7 @@ WATCH_SECONDS = 2.0
 RUN_TIMEOUT = 1800.0
 MAX_ALONE_SECONDS = 15.0
 MIN_SPEEDUPS = {8: 6.5, 16: 12.0}
+MIN_LEARNER_SHARE = 0.9
 MIN_BUSY = 0.8
 
 
@@ -50,6 +51,7 @@ class Case:
     seeds: int = 1
     episodes_per_worker: int = 20
     evaluation_episodes: int | None = None  # None for the default
+    learners_sample: bool = False  # RLlib's learners take the place of the workers
 
 
 CASES = {
@@ -58,6 +60,7 @@ CASES = {
     "rllib_8": Case("PPO", 8, 0.1),
     "rllib_16": Case("PPO", 16, 0.1),
     "rllib_32": Case("PPO", 32, 0.1),
+    "learners_16": Case("PPO", 16, 0.1, learners_sample=True),
     "own_8": Case(None, 8, 0.1),
     "own_16": Case(None, 16, 0.1),
     "uneven_ppo": Case("PPO", 8, 0.02, spread=0.7, seeds=3),
@@ -91,7 +94,7 @@ def build_command(case: Case, seed: int, folder: Path) -> list[str]:
         "environment.factory_options": json.dumps(options),
         "environment.max_episode_length": EPISODE_STEPS,
         "model.hidden_sizes": [32],
-        "training.num_workers": case.workers,
+        "training.num_learners" if case.learners_sample else "training.num_workers": case.workers,
         "training.num_envs": 1,
         "training.num_episodes": case.episodes_per_worker * case.workers,
         "training.seed": seed,
@@ -187,6 +190,9 @@ def judge(results: dict[str, list[Run]]) -> dict[str, bool]:
             targets[f"{name}: at most {MAX_ALONE_SECONDS:g} s with one simulator alone"] = met
         elif case.spread and case.algorithm != "PPO":
             targets[f"{name}: at least {MIN_BUSY:.0%} busy"] = mean(name, "busy") >= MIN_BUSY
+        elif case.learners_sample:
+            met = mean(name, "busy") >= MIN_LEARNER_SHARE
+            targets[f"{name}: training gains at least {MIN_LEARNER_SHARE:g} of their number"] = met
         elif not case.spread and (speedup := MIN_SPEEDUPS.get(case.workers)):
             targets[f"{name}: a speedup of at least {speedup:g}"] = mean(name, "speedup") >= speedup
     if {"uneven_ppo", "uneven_appo_longer"} <= results.keys():

@@ -25,7 +25,7 @@ RELEASE ?=
 # These measure results, not time, and run two at a time.
 shared := continuing holding online_memory memory rllib_learning smart_grid cloud iot edge default_ppo default_market market manufacturing supply_chain cloud_rllib edge_rllib iot_rllib manufacturing_rllib smart_grid_rllib supply_chain_rllib planning enough consensus fast dqn policy_gradient evolution sac
 # These measure time, so they run one at a time.
-alone := talking_shop neighbours job_shop order_book schedule third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live running_shop year_wide year_long messaging overhead sizes chaos user_agents cluster scaling shop_training many_workers days miscounts eviction namespaces cgroups
+alone := talking_shop neighbours job_shop order_book schedule third_party simulators simple_spread time_to_report time_to_quality learner patience policies prices rllib_speed tables whole_jobs plan_price holding_live running_shop year_wide year_long messaging overhead sizes chaos user_agents cluster scaling learners shop_training many_workers days miscounts eviction namespaces cgroups
 
 talking_shop := talking_shop.py --output $(OUT)/talking_shop
 neighbours := neighbours.py --output $(OUT)/neighbours $(if $(RELEASE),--release "$(RELEASE)")
@@ -73,6 +73,7 @@ plan_price := whole_jobs.py --holding $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py
 scaling := scaling.py
+learners := learners.py
 shop_training := shop_training.py
 many_workers := many_workers.py
 time_to_report := time_to_report.py

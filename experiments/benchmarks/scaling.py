@@ -98,28 +98,28 @@ class TimedTraining:
         """Start the training, and run its first iteration."""
         started = time.perf_counter()
         self._config = config
-        self._algorithm = make_algorithm(config)
-        self._algorithm.train()
+        self.algorithm = make_algorithm(config)
+        self.algorithm.train()
         self._startup = time.perf_counter() - started
         self._seconds: list[float] = []
 
     def is_complete(self) -> bool:
         """Return whether all steps have been trained."""
-        return self._algorithm.counters.env_steps >= total_env_steps(self._config)
+        return self.algorithm.counters.env_steps >= total_env_steps(self._config)
 
     def iterate(self) -> None:
         """Run and time one iteration."""
         started = time.perf_counter()
-        self._algorithm.train()
+        self.algorithm.train()
         self._seconds.append(time.perf_counter() - started)
 
     def finish(self) -> Run:
         """Stop the training, and return its times. Only a complete run is scored."""
         score = math.nan
         if self.is_complete():
-            score = validate(self._config, self._algorithm.joint_policy())["score"]
-        self._algorithm.stop()
-        counters = self._algorithm.counters
+            score = validate(self._config, self.algorithm.joint_policy())["score"]
+        self.algorithm.stop()
+        counters = self.algorithm.counters
         return Run(
             self._startup, float(np.mean(self._seconds)), counters.iterations, counters.env_steps, score
         )
