@@ -3,7 +3,7 @@
 #   ray get-auth-token --generate
 #   ray up -y cluster/local.yaml
 #   ray rsync-up cluster/local.yaml  # after any edit: ray submit sends only the script
-#   ray submit cluster/local.yaml experiments/train.py -- --config talking_shop --deploy --num_workers 2
+#   ray submit cluster/local.yaml experiments/train.py -- --config talking_shop --deploy --training.num_learners 2
 #   mkdir -p runs && ray rsync-down cluster/local.yaml '~/runs/' runs/cluster/
 #   ray down -y cluster/local.yaml
 #

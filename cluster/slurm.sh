@@ -4,10 +4,12 @@
 #   make install  # add TORCH_BUILD=gpu if the nodes have GPUs and the login node has none
 #   sbatch cluster/slurm.sh --training.trainer rllib --storage runs
 #   sbatch --nodes 8 --cpus-per-task 32 cluster/slurm.sh --training.trainer rllib --training.num_learners 2 --storage runs
+#   sbatch cluster/slurm.sh --config talking_shop --training.num_learners 15 --num_workers 0 --storage runs
 #
 # Arguments are those of `python -m camac_dra.run`, and its exit code is the job's. The main process and each learner get
-# a core, and the workers all others. Shortly before the time limit it writes a checkpoint; with --storage, submitting the
-# same command again resumes. Without --config it trains the default problem, even if there are no arguments.
+# a core, and the workers all others; with --num_workers 0, the learners sample. Shortly before the time limit it writes a
+# checkpoint; with --storage, submitting the same command again resumes. Without --config it trains the default problem,
+# even if there are no arguments.
 #SBATCH --job-name=camac-dra
 #SBATCH --nodes=2
 #SBATCH --ntasks-per-node=1

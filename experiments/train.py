@@ -5,7 +5,7 @@ This is ``python -m camac_dra.run`` as a single file that can be submitted to a 
     python experiments/train.py --config rllib_configs/default.yaml --environment.num_agents 20
     python experiments/train.py --address 10.0.0.1:6379 --num_workers 8
     ray rsync-up cluster/local.yaml
-    ray submit cluster/local.yaml experiments/train.py -- --config talking_shop --deploy --num_workers 2
+    ray submit cluster/local.yaml experiments/train.py -- --config talking_shop --training.num_learners 2
 
 Without ``--address``, it searches for a running cluster on this machine. ``ray submit`` sends only this file,
 and starts it in the head's home folder. So the files of ``--config`` and ``--data`` are also looked up in the
