@@ -66,7 +66,7 @@ def run_doctor(config: Config) -> list[Check]:
     training = config.training
     return [
         check_packages(),
-        check_cores(training.num_workers, training.torch_threads),
+        check_cores(training.num_samplers, training.torch_threads, training.sampler_kind),
         check_memory(),
         check_gpu(training.num_gpus),
         check_shared_memory(),
@@ -109,12 +109,12 @@ def check_packages() -> Check:
     return Check("packages", Severity.OK, ", ".join(versions))
 
 
-def check_cores(workers: int, torch_threads: int) -> Check:
+def check_cores(workers: int, torch_threads: int, kind: str = "worker") -> Check:
     """Check that all processes have cores for their torch threads. With fewer, training is very slow."""
     cores = available_cores()
-    found = f"{cores} available; workers: {workers}; threads per process: {torch_threads}"
+    found = f"{cores} available; {kind}s: {workers}; threads per process: {torch_threads}"
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
-        remedy = f"--training.num_workers {min(workers, cores)} --training.torch_threads 1"
+        remedy = f"--training.num_{kind}s {min(workers, cores)} --training.torch_threads 1"
         return Check("cores", Severity.WARNING, found, remedy)
     return Check("cores", Severity.OK, found)
 

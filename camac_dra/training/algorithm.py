@@ -366,17 +366,16 @@ class ArrayAlgorithm:
 
 def _warn_of_larger_iterations(config: Config, sampled: Callable[[Config], tuple[int, int]]) -> None:
     """Warn if rounding up each process's share of the environments enlarges an iteration noticeably."""
-    count = config.training.num_samplers
+    count, kind = config.training.num_samplers, config.training.sampler_kind
     if count < 2 or config.training.num_envs is not None:
         return
     undivided = sampled(config.with_value("training.num_workers", 1))[0]
     total = count * sampled(config)[0]
     if total > MAX_SILENT_GROWTH * undivided:
-        kind = "learners" if config.training.learners_sample else "workers"
         logger.warning(
             "%s",
-            f"{count} {kind} run {total} environments instead of {undivided}, because each one's share is "
-            f"rounded up. The run therefore makes fewer updates. Use fewer {kind}, or raise "
+            f"{count} {kind}s run {total} environments instead of {undivided}, because each one's share is "
+            f"rounded up. The run therefore makes fewer updates. Use fewer {kind}s, or raise "
             f"training.num_episodes by a factor of {total / undivided:.1f}",
         )
 

@@ -156,7 +156,7 @@ class Experiment(AbstractContextManager["Experiment"]):
                 from camac_dra.utils.cluster.nodes import wait_for_training_resources  # these two load Ray
 
                 wait_for_training_resources(training)
-            count, kind = training.num_samplers, "learner" if training.learners_sample else "worker"
+            count, kind = training.num_samplers, training.sampler_kind
             if count:
                 options.display.say(f"Starting {count} {kind}{'s' * (count > 1)} on Ray")
             if options.address is None and count > (cores := available_cores()):

@@ -298,13 +298,13 @@ class TrainingLoop:
 
     def _warn_if_too_short_for_workers(self) -> None:
         """Warn if a new run's workers took longer to start than perfect scaling would have saved."""
-        workers = self.config.training.num_workers
+        workers, kind = self.config.training.num_samplers, self.config.training.sampler_kind
         saved = (time.monotonic() - self._session_start) * max(1, workers - 1)
         if workers and not self._seconds_before and self.startup_seconds > saved:
             self._display.say(
-                "This run was too short to gain from workers: starting them took "
+                f"This run was too short to gain from {kind}s: starting them took "
                 f"{duration(self.startup_seconds)}, and even perfect scaling would have saved only "
-                f"{duration(saved)}. It is faster with --num_workers 0"
+                f"{duration(saved)}. It is faster with --training.num_{kind}s 0"
             )
 
     def train(self, ended: Callable[[], Status | None]) -> Status:
@@ -541,7 +541,7 @@ class TrainingLoop:
     def _title(self) -> str:
         environment = self.config.environment
         training = self.config.training
-        workers, kind = training.num_samplers, "learners" if training.learners_sample else "workers"
+        workers, kind = training.num_samplers, f"{training.sampler_kind}s"
         where = {0: "in this process", 1: "in one worker"}.get(workers, f"in each of {workers} {kind}")
         if environment.own_process:
             where = "in their own processes" + f" beside each of {workers} {kind}" * (workers > 1)

@@ -69,6 +69,14 @@ def test_doctor_warns_if_there_are_more_threads_than_cores(
     assert bool(check.remedy) == (status is not Severity.OK)
 
 
+def test_doctor_counts_the_learners_that_sample(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doctor, "available_cores", lambda: 2)
+    monkeypatch.setattr(doctor, "check_ray", lambda: Check("ray", Severity.OK, ""))
+    checks = run_doctor(build_config("talking_shop", {"training.num_learners": 4}))
+    (cores,) = (check for check in checks if check.name == "cores")
+    assert cores.remedy.startswith("--training.num_learners 2 ")
+
+
 def test_doctor_warns_about_low_memory(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(doctor, "memory_bytes", lambda: 2**30)
     assert doctor.check_memory().found == "1.0 GiB, 4.0 GiB recommended"

@@ -355,6 +355,11 @@ class TrainingConfig(Section):
         return self.num_learners if self.learners_sample else self.num_workers
 
     @property
+    def sampler_kind(self) -> Literal["learner", "worker"]:
+        """What messages call one of those processes."""
+        return "learner" if self.learners_sample else "worker"
+
+    @property
     def min_evaluation_interval(self) -> int | None:
         """The fewest iterations between evaluations; None if there is only the final one."""
         return EVALUATION_INTERVAL if self.evaluation_interval == "auto" else self.evaluation_interval
