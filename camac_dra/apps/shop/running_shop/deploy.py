@@ -30,8 +30,6 @@ from camac_dra.utils.errors import (
     ConfigurationError,
     PlantError,
     TraceError,
-    check_integer,
-    check_number,
     check_one_of,
     refuse_doubts,
 )
@@ -81,9 +79,6 @@ class ShopRequest:
                 raise ConfigurationError(f"--{name}: has no effect, because the shop reports its own state")
         for name, rule in invalid_options(self.reading):
             raise ConfigurationError(f"--{name}: {rule}")
-        if self.steps is not None:
-            check_integer("--steps:", self.steps, 1, ConfigurationError)
-        check_number("--interval:", self.interval, ConfigurationError)
         self.for_runtime(None)
 
     def for_runtime(self, plant: str | None) -> Request:

@@ -18,6 +18,7 @@ from camac_dra.apps.shop.scheduling.passes import Agents, agent_passes, rule_pas
 from camac_dra.apps.shop.scheduling.plan import Plan
 from camac_dra.apps.shop.scheduling.search import cost, improved, retimed
 from camac_dra.environment.scenarios.job_shop.order_file import (
+    days_to_text,
     reading_notes,
     reading_warnings,
     refuse_dropped_options,
@@ -90,7 +91,7 @@ def schedule_orders(
         time_unit=time_unit,
         now=now.isoformat() if isinstance(now, date) else now,
         hours=hours,
-        holidays=_day_list(holidays),
+        holidays=days_to_text(holidays),
         time_zone=time_zone or _zone_name(now),
     )
     source, table = _read_table(orders, options)
@@ -158,14 +159,6 @@ def _read_table(orders: pd.DataFrame | StrPath, options: ReadOptions) -> tuple[s
 def _zone_name(now: object) -> str | None:
     zone = getattr(now, "tzinfo", None)
     return zone.key if isinstance(zone, ZoneInfo) else None
-
-
-def _day_list(days: str | date | Iterable[str | date] | None) -> str | None:
-    if days is None:
-        return None
-    if isinstance(days, str) or not isinstance(days, Iterable):
-        days = [days]
-    return ",".join(day.isoformat()[:10] if isinstance(day, date) else str(day) for day in days) or None
 
 
 def _select_shop(orders: Orders, instance: str | None, source: str) -> Shop:

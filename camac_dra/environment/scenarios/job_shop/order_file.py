@@ -1,6 +1,6 @@
 """The options that select a file of orders, and say how to read it."""
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import fields, is_dataclass, replace
 from datetime import date
@@ -32,11 +32,12 @@ def _date_to_text(value: Any) -> Any:
     return value.isoformat() if isinstance(value, date) else value
 
 
-def _dates_to_text(value: Any) -> Any:
-    """Accept YAML's dates, and a list of them."""
-    if isinstance(value, list):
-        return ",".join(str(_date_to_text(entry)) for entry in value) or None
-    return _date_to_text(value)
+def days_to_text(days: object) -> Any:
+    """Return a day, or several, as the text of ``--holidays``."""
+    if days is None:
+        return None
+    several = days if isinstance(days, Iterable) and not isinstance(days, str) else [days]
+    return ",".join(day.isoformat()[:10] if isinstance(day, date) else str(day) for day in several) or None
 
 
 class OrderFile(Section):
@@ -67,7 +68,7 @@ class OrderFile(Section):
     hours: Text | None = Field(
         None, description="Set the working hours, as in Mon-Fri 06:00-22:00. If null, machines always work."
     )
-    holidays: Annotated[Text | None, BeforeValidator(_dates_to_text)] = Field(
+    holidays: Annotated[Text | None, BeforeValidator(days_to_text)] = Field(
         None, description="List the days without shifts, as in 2024-05-01,2024-12-24..2024-12-31."
     )
     time_zone: Text | None = Field(
@@ -142,7 +143,7 @@ def refuse_dropped_options(
     trials = {
         shell.join([f"--{name}", text]): replace(options, **{name: text})
         for name in ("hours", "holidays", "time_zone")
-        if not options.given([name]) and (text := _dates_to_text(stored.get(name)))
+        if not options.given([name]) and (text := days_to_text(stored.get(name)))
     }
     for role, heading in (stored.get("columns") or {}).items():
         if role not in dict(options.columns):
