@@ -6,7 +6,7 @@ Shapes: J operations.
 import pickle
 import re
 import zlib
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
@@ -66,9 +66,8 @@ def read_order_frame(frame: pd.DataFrame, options: ReadOptions, name: str = "ord
         TraceError: the table is malformed, doubtful or too large, or an option is invalid or needless.
     """
     _check_options(options)
-    if options.sheet is not None:
-        raise TraceError(f"--sheet: would have no effect, because {name} is not a workbook. Remove it")
-    return _build_orders(name, options, *_read_table(FrameTable(name, frame, options), name))
+    options.refuse_needless(["sheet"], f"{name} is not a workbook")
+    return _read_table(partial(FrameTable, name, frame), options, name)
 
 
 def read_shops(path: str, *, limited: bool = True, legacy: bool = False) -> tuple[Shop, ...]:
@@ -139,15 +138,9 @@ def _pickled_orders(path: str, options: ReadOptions, _key: object) -> bytes:
     if options.limited:
         shop_limits.check_length(path, file, is_table)
     if is_table:
-        table = OrderTable(path, file, options)
-        if file.notes and options.sheet is None and len(sheets := _order_sheets(path, options)) > 1:
-            table.add_doubt(
-                f"The sheets {listed(sheets)} all hold orders. Join them, or choose one with --sheet."
-            )
-        contents = _read_table(table, _stem(path))
-    else:
-        contents = _read_text(path, file, options)
-    return pickle.dumps(_build_orders(path, options, *contents))
+        sheets = _sheet_doubts(path, options) if file.notes and options.sheet is None else []
+        return pickle.dumps(_read_table(partial(OrderTable, path, file), options, _stem(path), *sheets))
+    return pickle.dumps(_read_text(path, file, options))
 
 
 def _check_options(options: ReadOptions) -> None:
@@ -155,11 +148,10 @@ def _check_options(options: ReadOptions) -> None:
         raise TraceError(f"--{name}: {rule}")
 
 
-def _build_orders(path: str, options: ReadOptions, reading: Reading, account: Orders) -> Orders:
-    refuse_doubts(() if options.lenient or options.legacy or options.live else account.doubts)
+def _build_shops(path: str, options: ReadOptions, reading: Reading) -> tuple[Shop, ...]:
     instances = reading.rows.groupby("instance", sort=False)
     if options.limited:
-        shop_limits.check_instances(path, instances.ngroups)
+        shop_limits.check_limit(f"{path}:", instances.ngroups, shop_limits.MAX_SHOPS, "instances")
     shops = tuple(_build_shop(str(name), reading._replace(rows=rows)) for name, rows in instances)
     for shop in shops:
         subject = f"{path}: instance {shop.name!r}"
@@ -169,7 +161,7 @@ def _build_orders(path: str, options: ReadOptions, reading: Reading, account: Or
         if options.limited:
             shop_limits.check_size(subject, shop, options.plain)
             shop_limits.check_best_known(subject, shop)
-    return replace(account, shops=shops)
+    return shops
 
 
 def _open(path: str, options: ReadOptions) -> TextFile:
@@ -178,14 +170,15 @@ def _open(path: str, options: ReadOptions) -> TextFile:
     return TextFile(Path(resolve_path(path)), max_bytes, options.sheet, hint, fill_merged=True)
 
 
-def _order_sheets(path: str, options: ReadOptions) -> list[str]:
-    """Return the names of a workbook's sheets that have the required columns, and rows."""
+def _sheet_doubts(path: str, options: ReadOptions) -> list[str]:
+    """Return a doubt if several of a workbook's sheets have the required columns, and rows."""
     found = []
     for sheet in sheet_names(path, Path(resolve_path(path)).read_bytes()):
         with suppress(TraceError):
-            OrderTable(path, _open(path, replace(options, sheet=sheet)), options)
-            found.append(sheet)
-    return found
+            if not OrderTable(path, _open(path, replace(options, sheet=sheet)), options).faults:
+                found.append(sheet)
+    doubt = f"{path}: The sheets {listed(found)} all hold orders. Join them, or choose one with --sheet."
+    return [doubt] * (len(found) > 1)
 
 
 def _is_table(file: TextFile, options: ReadOptions) -> bool:
@@ -200,22 +193,32 @@ def _is_table(file: TextFile, options: ReadOptions) -> bool:
     return not missing or (is_likely and not is_comment)
 
 
-def _read_table(table: OrderTable, default_instance: str) -> tuple[Reading, Orders]:
-    """Return the values of a table, and the account of its reading, which has no shops yet."""
-    if table.options.limited:
+def _read_table(
+    open_table: Callable[..., OrderTable], options: ReadOptions, name: str, *known: str
+) -> Orders:
+    """Read a table, or refuse it with all doubts, also ``known`` ones and those behind its offers."""
+    table = open_table(options)
+    table.doubts += known
+    if options.limited:
         shop_limits.check_rows(table.path, len(table.cells))
-        if "instance" not in table:  # the usual excess is found without converting any cells
-            shop_limits.check_orders(f"{table.path}:", table.cells["order"].nunique(), table.options.plain)
     with np.errstate(over="ignore"), table.deferring():  # the finished shops are checked for overflows
-        reading = read_rows(table, default_instance)
-    refuse_doubts(table.faults and [*table.faults, *table.doubts])
-    return reading, Orders((), table.describe_columns(), tuple(table.notes), tuple(table.doubts))
+        reading = read_rows(table, name)
+    is_lenient = options.lenient or options.legacy or options.live
+    doubts = [] if is_lenient and not table.faults else [*table.faults, *table.doubts]
+    if doubts and table.offers:
+        try:
+            _read_table(open_table, replace(options, columns=(*options.columns, *table.offers.items())), name)
+        except TraceError as error:
+            later = [line for line in str(error).splitlines() if line not in doubts]
+            doubts += later and [f"To read {listed([*table.offers.values()])}, settle this too:", *later]
+    refuse_doubts(doubts)
+    shops = _build_shops(table.path, options, reading)
+    return Orders(shops, table.describe_columns(), tuple(table.notes), tuple(table.doubts))
 
 
-def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading, Orders]:
-    """Read a benchmark's text file, with the results of `_read_table`."""
-    for name in options.given(("columns", "time_unit", *DATE_OPTIONS)):
-        raise TraceError(f"--{name}: would have no effect, because {path} is not a table. Remove it")
+def _read_text(path: str, file: TextFile, options: ReadOptions) -> Orders:
+    """Read a benchmark's text file."""
+    options.refuse_needless(("columns", "time_unit", *DATE_OPTIONS), f"{path} is not a table")
     text = b"".join(with_line_feeds(file.chunks())).decode()
     doubts: list[str] = []
     records = [
@@ -232,7 +235,8 @@ def _read_text(path: str, file: TextFile, options: ReadOptions) -> tuple[Reading
         if options.plain:
             raise TraceError(f"{path}: this scenario has no alternative machines. Instead, {USE_ORDER_BOOK}")
         rows["step"] = rows["rank"].astype(str)
-    return Reading(rows), Orders((), _TEXT_LAYOUT, (), tuple(doubts))
+    refuse_doubts(() if options.lenient or options.legacy else doubts)
+    return Orders(_build_shops(path, options, Reading(rows)), _TEXT_LAYOUT, (), tuple(doubts))
 
 
 def _stem(path: str) -> str:

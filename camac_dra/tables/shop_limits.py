@@ -40,33 +40,23 @@ def check_length(path: str, file: TextFile, is_table: bool) -> None:
 
 def check_rows(path: str, count: int) -> None:
     """Refuse a file with too many pairs of an operation and a machine."""
-    _check_limit(f"{path}:", count, MAX_FILE_OPERATIONS, "operations, counting each alternative machine")
-
-
-def check_instances(path: str, count: int) -> None:
-    """Refuse a file with too many shops."""
-    _check_limit(f"{path}:", count, MAX_SHOPS, "instances")
-
-
-def check_orders(subject: str, count: int, plain: bool) -> None:
-    """Refuse too many orders for a ``plain`` job shop, or else for an order book."""
-    _check_limit(subject, count, MAX_ORDERS if plain else MAX_BOOK_ORDERS, "orders")
+    check_limit(f"{path}:", count, MAX_FILE_OPERATIONS, "operations, counting each alternative machine")
 
 
 def check_size(subject: str, shop: Shop, plain: bool) -> None:
     """Refuse a shop that is too large for a ``plain`` job shop, or else for an order book."""
     orders, machines = len(shop.orders), len(shop.machines)
-    check_orders(subject, orders, plain)
+    check_limit(subject, orders, MAX_ORDERS if plain else MAX_BOOK_ORDERS, "orders")
     if plain:
-        _check_limit(subject, len(shop.time), MAX_OPERATIONS, "operations")
-        _check_limit(subject, orders * machines, MAX_ORDERS_X_MACHINES, "orders x machines")
+        check_limit(subject, len(shop.time), MAX_OPERATIONS, "operations")
+        check_limit(subject, orders * machines, MAX_ORDERS_X_MACHINES, "orders x machines")
     else:
         together = orders if shop.release is None else np.unique(shop.release, return_counts=True)[1].max()
-        _check_limit(subject, machines, MAX_BOOK_MACHINES, "machines")
-        _check_limit(subject, int(together), MAX_RELEASED_TOGETHER, "orders with the same release")
+        check_limit(subject, machines, MAX_BOOK_MACHINES, "machines")
+        check_limit(subject, int(together), MAX_RELEASED_TOGETHER, "orders with the same release")
     limit = MAX_ORDERS_X_ROUTE if plain else MAX_BOOK_ORDERS_X_ROUTE
     longest = int(shop.position.max()) + 1
-    _check_limit(subject, orders * longest, limit, "orders x operations on the longest route")
+    check_limit(subject, orders * longest, limit, "orders x operations on the longest route")
 
 
 def check_work(subject: str, shop: Shop) -> None:
@@ -83,16 +73,13 @@ def check_times(subject: str, shop: Shop) -> None:
         total = sum(times.sum() for times in columns if times is not None)
     if not np.isfinite(total) or shop.best_known == np.inf:
         raise TraceError(f"{subject} has times that are too large to add up. Use a larger unit of time")
-    if shop.release is not None and shop.release.max() / MAX_RELEASE > shop.time.mean() > 0.0:
-        raise TraceError(
-            f"{subject} has a release of {shop.release.max():g}, but the limit is {MAX_RELEASE:g} times its "
-            "mean time. Count releases from the first one, in the unit of the times"
-        )
-    if shop.available is not None and shop.available.max() / MAX_RELEASE > shop.time.mean() > 0.0:
-        raise TraceError(
-            f"{subject} has a machine that is unavailable until {shop.available.max():g}, but the limit is "
-            f"{MAX_RELEASE:g} times its mean time. Count from time 0, in the unit of the times"
-        )
+    moments = {"a release of": shop.release, "a machine that is unavailable until": shop.available}
+    for what, times in moments.items():
+        if times is not None and times.max() / MAX_RELEASE > shop.time.mean() > 0.0:
+            raise TraceError(
+                f"{subject} has {what} {times.max():g}, but the limit is {MAX_RELEASE:g} times its mean "
+                "time. Count from the start of the schedule, in the unit of the times"
+            )
     if shop.weight is not None and shop.weight.max() > MAX_WEIGHT:
         raise TraceError(
             f"{subject} has a weight of {shop.weight.max():g}, but the limit is {MAX_WEIGHT:g}. Divide all "
@@ -109,6 +96,7 @@ def check_best_known(subject: str, shop: Shop) -> None:
         )
 
 
-def _check_limit(subject: str, count: int, limit: int, unit: str) -> None:
+def check_limit(subject: str, count: int, limit: int, unit: str) -> None:
+    """Refuse a ``count`` above the ``limit``."""
     if count > limit:
         raise TraceError(f"{subject} has {count:,} {unit}, but the limit is {limit:,}. Split it up")

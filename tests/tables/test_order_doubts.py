@@ -70,7 +70,9 @@ def work(orders):
         ("Job,Machine,Unit time,Qty,Base qty\nA,a,60,100,50", "Base qty", 120, 6000),
         ("Job,Machine,Minutes per 100,Qty,Base qty\nA,a,60,100,\nA,b,1,100,50", "Base qty", 62, 61),
         ("Job,Machine,Time,Cancelled\nA,a,1,yes\nB,b,2,no", "Cancelled", 2, 3),
-        ("Job,Machine,Time,OpComplete\nA,a,1,TRUE\nB,b,2,FALSE", "OpComplete", 2, 3),
+        ("Job,Op,Machine,Time\nA,1,Station 1,2\nA,1,Station 2,3\nB,1,saw,1", "Op", 3, 6),
+        ("Job,Op,Machine,Time\nA,1,Press 1,2\nA,1,Press 2,3\nB,1,Press 1,1\nB,2,Press 2,1", "Op", 4, 7),
+        ("Job,Machine,Minutes,H\nA,a,30,1", "'H'", 1, 30),
         ("Job,Machine,Time,Status,System status\nA,a,1,Open,REL CNF\nB,b,2,Open,REL", "System status", 2, 3),
         ("Job,Machine,Hours,EstSetHours\nA,a,2,1", "EstSetHours", 2, 3),
         ("Job,Machine,Time,Stk\nA,a,2,500", "Stk", 2, 1000),
@@ -102,6 +104,49 @@ def test_different_work_under_one_step_number_is_named(heading):
     assert work(read(text, ["step="])) == 95
 
 
+@pytest.mark.parametrize("heading", ["AVO", "Lfd. Nr."])
+def test_a_column_that_numbers_the_route_is_not_ignored(heading):
+    text = f"Auftrag,{heading},Arbeitsgang,Maschine,H\nA,20,Drehen,b,2\nA,10,Sägen,a,1"
+    flags = [] if heading == "AVO" else offered_flags(refusal(text))[:1]
+    (shop,) = read(text, flags).shops
+    assert (routes(shop), shop.unit) == ({"A": [{"a": 1}, {"b": 2}]}, 3600)
+
+
+def test_a_stored_run_may_have_given_h_another_unit():
+    text = "Job,Machine,H\nA,a,2"
+    options = {"flags": ["time=H"], "now": "2024-03-04", "time_unit": "min"}
+    assert (work(read(text, **options)), work(read(text, legacy=True, **options))) == (120, 2)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Job,Machine,Run time,Run Time Unit of Meas. Code,Setup,Setup unit\nA,a,12,MINUTES,0.5,H",
+        "FA-Nr.,Maschine,te [min],Menge,tr [h]\nA,a,3,4,0.5",
+    ],
+)
+def test_a_setup_has_its_own_unit(text):
+    np.testing.assert_equal([(shop := read(text).shops[0]).time, shop.setup], [[12], [30]])
+
+
+@pytest.mark.parametrize(
+    ("text", "causes"),
+    [
+        ("Ticket,Resource group,Shop hours,Qty\nA,a,2,5", ["=Ticket,machine='Res", "='Shop", "=Qty"]),
+        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", ["due='Ship by'", "--time_unit", "--now"]),
+        ("Job,Machine,Hours,Prep\nA,a,1,30", ["setup=Prep", "setup='Prep (min)'"]),
+        ("Job,Machine,Time,Phase\nA,a,1,Done\nA,b,1,On hold", ["status=Phase", "status='Phase!'"]),
+        ("Job,Op,Machine,Time,Qty\nA,1,a,1,5\nA,,b,?,5", ["step=", "time must", "quantity=Qty"]),
+        ("Job,Machine,Time,Due,Needs\nA,a,1,5,\nA,b,1,6,B", ["must be the same", "predecessors="]),
+        ("Job,Machine,Time,Qty\nA,,1,5", ["machine must not be empty", "quantity=Qty"]),
+        ("Job,Machine,Hours,Due\nA,a,1,01/02/2024", ["--now", "day or the month"]),
+    ],
+)
+def test_no_cause_hides_another(text, causes):
+    message = refusal(text)
+    assert [cause for cause in causes if cause not in message] == []
+
+
 def test_one_refusal_lists_every_doubt():
     text = (
         "Job,Op,Machine,Run hours,Qty,Setup,Weight,Capacity,Predecessor,Due,Due date\n"
@@ -123,13 +168,14 @@ def test_one_refusal_lists_every_doubt():
         ("Job,Machine,Minutes per piece\nA,a,1", "has no quantity"),
         ("Job,Machine,Time,Weight,Due\nA,a,1,900,9\nB,a,1,12,9", "'Weight' may be a mass"),
         ("order,machine,time,weight,due\nA,a,1,12.5,9\nB,a,1,8,9", "may be a mass"),
-        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "'Ship by' may be the due date.*with --now"),
+        ("Job,Machine,Time,Ship by\nA,a,1,2027-03-12", "(?s)'Ship by' may be the due date.*--now"),
         ("Job,Machine,Time,Fällig\nA,a,1,12.03.2027", "--columns due='Fällig'"),
         ("Job,Machine,Time,Material available\nA,a,1,3/12/27", "--columns release='Material available'"),
         ("Job,Machine,Time,Start after\nA,a,1,5", "may be the earliest start"),
         ("Job,Machine,Time,Needs\n1,a,1,\n2,a,1,1", "'Needs' has '1'"),
         ("Job,Machine,Time,Op status,Order status\nA,a,1,Open,On hold", "'Order status' suggests"),
         ("Job,Machine,Time\nA,Saw #01,1\nB,saw-1,1", "'Saw #01', 'saw-1' may be one machine"),
+        ("Job,Machine,Time,Setup,Family\nA,a,1,1,steel\nB,a,1,1,steel.", "'steel.' may be one family"),
         ("Job,Machine,Time,Not before\nA,a,1,5", "may be the earliest start"),
         ("Job,Machine,Time,Oven positions\nA,a,1,3", "--columns places='Oven positions'"),
         ("Job,Machine,Time,Capacity\nA,a,6,7\nB,a,6,7", "'Capacity' may be the number of orders"),
@@ -137,7 +183,10 @@ def test_one_refusal_lists_every_doubt():
         ("order,machine,time,Status\nA,a,1,Done", "marks every row as finished"),
         ("order,machine,time,Status\nA,a,1,On hold", "'On hold' in 'Status'"),
         ("order,step,machine,time,Status\nA,1,a,1,Done\nA,1,b,1,", "only one of this step's rows"),
-        ("order,machine,time,setup,Setup unit\nA,a,1,30,MIN", "'Setup unit' may be the unit"),
+        ("order,machine,time,Unit code\nA,a,1,MIN", "'Unit code' may be the unit"),
+        ("Job,Machine,Time,UoM\nA,a,1,H\nA,b,1,PC", "must be a unit of time"),
+        ("Job,Machine,Time,Weight,Due\nA,a,1,9 kg,9", "must be a finite number"),
+        ("Job,Machine,Time,System status\nA,a,1,REL PCNF", "'REL PCNF' in 'System status'"),
         ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "line 3: 'Predecessors' has 'A'"),
         ("order,machine,time,Needs\nframe,a,1,\nbike,b,1,frame", "'Needs' has 'frame'"),
         ("Job,Machine,Duration\nA,a,45:30", r"time='Duration \(mm:ss\)'"),
@@ -151,7 +200,7 @@ def test_one_refusal_lists_every_doubt():
 def test_a_doubt_is_refused_until_its_option_settles_it(text, pattern):
     message = refusal(text)
     assert re.search(pattern, message)
-    assert read(text, offered_flags(message)[-1:], lenient=True).doubts == ()
+    assert read(text, offered_flags(message.partition("To read")[0])[-1:], lenient=True).doubts == ()
 
 
 @pytest.mark.parametrize(
@@ -182,7 +231,7 @@ def test_naming_an_unknown_heading_does_not_confirm_its_cells(text, flag, patter
     ],
 )
 def test_an_unreadable_guessed_column_can_be_left_out(text, options, flag):
-    assert offered_flags(refusal(text, **options))[-1] == flag
+    assert offered_flags(refusal(text, **options).partition("To read")[0])[-1] == flag
     assert work(read(text, [flag], **options)) == work(read(text, legacy=True, **options)) == 3
 
 
@@ -193,6 +242,9 @@ def test_an_unreadable_guessed_column_can_be_left_out(text, options, flag):
         ("order,machine,time,Status\nA,Saw,1,Done\nA,saw,3,", False, [{"Saw": 1}, {"saw": 3}]),
         ("order,machine,time,Capacity\nA,oven,1,2\nB,oven,1,2", False, [{"oven #1": 1, "oven #2": 1}]),
         ("order,machine,time,Slots\nA,oven,1,8\nB,oven,1,8", False, [{"oven": 1}]),
+        ("order,machine,time,AVO\nA,a,1,20\nA,b,2,10", False, [{"a": 1}, {"b": 2}]),
+        ("order,machine,time,UoM\nA,a,1,H\nA,b,2,MIN", False, [{"a": 1}, {"b": 2}]),
+        ("order,machine,time,unit\nA,a,1,STD", False, [{"a": 1}]),
         ("order,machine,Minutes,Minutes per 100,Qty,Base qty\nA,a,2,9,10,5", False, [{"a": 20}]),
     ],
 )
@@ -225,6 +277,12 @@ def test_a_plain_job_shop_refuses_what_it_would_ignore(heading):
         ("Job,Machine,Minutes per piece,Qty\nA,a,6,100", 600),
         ("Job,Machine,Minutes per 100,Qty\nA,a,60,100", 60),
         ("Job,Machine,Hours/1000 pcs,Qty\nA,a,60,100", 6),
+        ("Job,Machine,Time,OpComplete\nA,a,1,TRUE\nB,b,2,FALSE", 2),
+        ("Job,Machine,Time,Systemstatus\nA,a,1,FREI RÜCK\nA,b,2,FREI DRUC", 2),
+        ("Job,Machine,Standard,Zeiteinheit\nA,a,1,STD\nA,b,2,MIN", 62),
+        ("Job,Machine,Standard,UoM\nA,a,1,H\nA,b,2,MIN", 62),
+        ("Job,Machine,Minutes,L,W,H,Standard\nA,a,5,40,30,20,DIN 933", 5),
+        ("Job,Machine,Minutes,H (mm)\nA,a,5,20", 5),
         ("Job,Machine,Time,Done?\nA,a,1,TRUE\nA,b,2,FALSE", 2),
         ("Job,Machine,Time,Order status\nA,a,1,Closed\nA,b,2,\nB,a,4,Open", 4),
     ],
@@ -283,6 +341,9 @@ def test_finished_rows_and_spellings_change_nothing_else(seed):
         "Job,Machine,Time,Part,Order date,State,Finished good,Capacity kg\nA,a,1,100-200-30,1/2/24,TX,F1,90",
         "Job,Machine,Duration\nA,a,1:30\n,b,0:20\n,c,0:00\nB,a,2:00",
         "Job,Machine,Time,Due,Weight\nA,a,1,9,4\nB,a,1,9,2",
+        "Job,Machine,Time,Workers,Price\nA,a,1,2,90\nA,b,1,1,30\nA,c,1,2,50",
+        "Job,Op,Machine,Time,Line\nA,20,a,1,20\nA,10,b,1,10",
+        "Job,Machine,Time,UoM,Einheit\nA,a,1,EA,ST",
         "Job,Machine,Time,running\nA,a,0,yes",
     ],
 )
@@ -368,6 +429,7 @@ def test_full_width_steps_sort_among_others_and_keep_their_spelling():
         ("Order,Product,Quantity,Due\nA,P1,5,9", {}, "second table, join .*Routes in a second table"),
         ("Product,Step,Machine,Time\nP1,1,a,5", {}, "second table"),
         ("order,machine,Unit/hour,Qty\nA,a,50,100", {}, "must contain time"),
+        ("order,machine,L,W,H\nA,a,5,4,3", {}, "must contain time"),
         ("order,machine,Span\nA,a,5", {}, r"time=HEADING\.$"),
     ],
 )

@@ -19,7 +19,6 @@ from camac_dra.tables.order_table.headings import unit_in
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.tables.order_table.table import OrderTable
 from camac_dra.tables.order_table.working_hours import parse_calendar
-from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import shown
 from camac_dra.utils.tabular.decimals import NUMBER
 from camac_dra.utils.timeline import Timeline, clock_times, instants
@@ -101,12 +100,12 @@ def read_dates(
     """Return the times (O,) of each role of ``tables``, with NaN for empty cells, and the timeline.
 
     Raises:
-        TraceError: a date is invalid or ambiguous, or time 0 is unknown.
+        TraceError: a date is invalid or ambiguous.
     """
     options = table.options
     now = options.now
     if now is None and "release" not in tables:
-        raise TraceError(
+        table.faults.append(
             f"{table.path}: {shown(table.headings[next(iter(tables))])} has dates, but no release date says "
             "when the schedule starts. Pass that date, as in --now 2024-03-01T08:00"
         )
@@ -115,8 +114,9 @@ def read_dates(
     cells = {role: parsed.reindex(column) for role, column in texts.items()}
     clock = {role: column["clock"].to_numpy() for role, column in cells.items()}
     dates = {role: column["instant"].to_numpy() for role, column in cells.items()}
-    _refuse_old_dates(table, clock, np.nanmedian(clock["release"]) if now is None else parsed["clock"][now])
-    start = np.nanmin(dates["release"]) if now is None else parsed["instant"][now]
+    first = cells.get("release", parsed) if now is None else parsed.loc[[now]]
+    _refuse_old_dates(table, clock, first["clock"].median())
+    start = first["instant"].min()
     calendar = parse_calendar(options.hours, options.holidays)
     timeline = Timeline(float(start), float(unit), None if zone is None else str(zone), calendar)
     table.note(_describe_timeline(timeline, options))

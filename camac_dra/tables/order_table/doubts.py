@@ -9,6 +9,7 @@ from itertools import repeat
 import numpy as np
 import pandas as pd
 
+from camac_dra.tables.cells.texts import floats
 from camac_dra.tables.order_table.dates import are_dates
 from camac_dra.tables.order_table.headings import DESCRIPTION, UNKNOWN, is_total, listed, seconds_in, unit_in
 from camac_dra.tables.order_table.lists import stem
@@ -24,11 +25,12 @@ _MOMENT = (
 )
 # Punctuation, except between digits as in 1-11, and zeros that do not change a number
 _DECORATION = r"\.0$|(?<!\d)[-_.#\s]|[-_.#\s](?!\d)|(?<![\d.])0+(?=\d)"
-_ANY_MACHINE = ("", "m", "mc", "machine", "r", "resource", "wc")  # stems that name no kind of machine
+_ANY_MACHINE = r"|m|mc|ma[sc]+hine|r|resource|wc|ap|arbeitsplatz|(work ?)?(cent(er|re)|station)|line|cell"
 _MAX_RATIO = 4.0  # of the times of alternatives that are alike
 _MAX_ZERO_SHARE = 0.25  # of the rows; some steps, such as sign-offs, take no time
 _MAX_PRIORITY = 10  # larger weights are more often masses
 _MEANINGS = {
+    "step": "the position on the route",
     "time": "the time",
     "setup": "the set-up time",
     "quantity": "a number of pieces that multiplies the time",
@@ -44,13 +46,12 @@ _MEANINGS = {
 def doubt_unused_columns(table: OrderTable) -> None:
     """Doubt each role for which an unused column has cells that would change the plan."""
     for role, meaning in _MEANINGS.items():
-        columns = table.rival_cells(role, UNKNOWN) if role == "due" else table.rival_cells(role)
+        columns = table.rival_cells(role, UNKNOWN) if role in ("due", "step") else table.rival_cells(role)
         rivals = [heading for heading, cells in columns.items() if _matters(table, role, heading, cells)]
         if not rivals or table.is_named(role):
             continue
         question = f"{listed(rivals)} may be {meaning}"
-        needs_now = role == "due" and "release" not in table and are_dates(columns[rivals[0]])
-        readings = {rivals[0]: "to read it" + ", with --now DATE" * (needs_now and not table.options.now)}
+        readings = dict.fromkeys(rivals, "to read it")
         if not table.options.supports(role):
             question, readings = f"{question}, which this scenario lacks (for that, {USE_ORDER_BOOK})", {}
         table.require_choice(role, question, readings | table.without(role, rivals[0]))
@@ -85,14 +86,15 @@ def doubt_predecessors(table: OrderTable, rows: pd.DataFrame, finished: pd.DataF
             table.doubt_cells("predecessors", question, {"": "to ignore it"}, is_tied, remedy)
 
 
-def doubt_similar_machines(table: OrderTable, rows: pd.DataFrame) -> None:
-    """Doubt an instance's machines whose names differ only in punctuation or zeros, as "Saw #01" does."""
-    names = rows[["instance", "machine"]].drop_duplicates()
-    keys = names.assign(machine=[re.sub(_DECORATION, "", name.casefold()) for name in names["machine"]])
-    if (is_twin := keys.duplicated() & (keys["machine"] != "")).any():
-        twins = listed(names["machine"][(keys == keys[is_twin].iloc[0]).all(axis=1)].tolist())
-        readings = {table.headings["machine"]: "if they differ"}
-        table.doubt_cells("machine", f"{twins} may be one machine", readings, remedy="Use one spelling")
+def doubt_similar_names(table: OrderTable, rows: pd.DataFrame) -> None:
+    """Doubt an instance's machines or families that differ only in punctuation or zeros, like "Saw #01"."""
+    for role in rows.columns.intersection(["machine", "family"]):
+        names = rows[["instance", role]].drop_duplicates()
+        keys = names.assign(**{role: [re.sub(_DECORATION, "", name.casefold()) for name in names[role]]})
+        if (is_twin := keys.duplicated() & (keys[role] != "")).any():
+            twins = listed(names[role][(keys == keys[is_twin].iloc[0]).all(axis=1)].tolist())
+            readings = {table.headings[role]: "if they differ"}
+            table.doubt_cells(role, f"{twins} may be one {role}", readings, remedy="Use one spelling")
 
 
 def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray) -> None:
@@ -124,7 +126,9 @@ def doubt_merged_rows(table: OrderTable, rows: pd.DataFrame, source: np.ndarray)
         stems = rows["machine"].map(stem).str.lower().str.strip(" _-#")
         is_common = 3 * operation[is_merged].nunique() > max(operation.nunique(), 3)
         is_alike = stems.groupby(operation).transform("nunique") == 1
-        is_clear |= is_alike & (is_common | ~stems.isin(_ANY_MACHINE))
+        fixed = rows["machine"].where(~operation.duplicated(keep=False))
+        in_series = stems[fixed.groupby([*order, stems]).transform("nunique") > 1]  # on some route
+        is_clear |= is_alike & (is_common | ~(stems.str.fullmatch(_ANY_MACHINE) | stems.isin(in_series)))
     if "quantity" in table:  # a lot may be split between machines
         is_clear &= pd.Series(table.numbers_or_nan("quantity")).groupby(operation).transform("nunique") <= 1
     has_peer = _has_similar_time(rows["time"], operation).groupby(rows["machine"]).transform("any")
@@ -141,10 +145,9 @@ def doubt_missing_work(table: OrderTable, rows: pd.DataFrame, running: np.ndarra
     operation = [*order, rows["rank"]]
     is_odd = is_zero.groupby(order).transform("all") | ~is_zero.groupby(operation).transform("all")
     is_common = is_zero.mean() > _MAX_ZERO_SHARE
-    is_doubtful = (is_odd & (is_common or table.headings["time"] != "time")) | (
-        is_common and is_zero.sum() > 1
-    )
-    if (is_doubtful := is_zero & is_doubtful).any() and not is_zero.all():
+    is_odd &= is_common or table.headings["time"] != "time"
+    is_doubtful = is_zero & (is_odd | (is_common and is_zero.sum() > 1))
+    if is_doubtful.any() and not is_zero.all():
         factors = " or ".join(shown(table.headings[role]) for role in ("time", "quantity") if role in table)
         question, remedy = f"a 0 in {factors} may stand for a missing value", "Fill it in, or remove the row"
         table.doubt_cells(
@@ -166,6 +169,10 @@ def doubt_weights(table: OrderTable, weights: pd.Series) -> None:
 def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bool:
     """Return whether an unused column's ``cells`` (O,) would change the plan if they had ``role``."""
     time = table.headings["time"]
+    if role == "step":
+        return not ("step" in table and table.cells["step"].str.contains(r"\d").all()) and _reorders(
+            table, cells
+        )
     is_amount = narrowed(cells).str.match(_AMOUNT)
     if role in ("release", "due", "unavailable_until"):
         if role in table or (role == "due" and table.options.plain):
@@ -174,9 +181,8 @@ def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bo
         return (is_plain and bool(is_amount.any())) or are_dates(cells)
     if role == "unit":
         units = {seconds_in(cell) for cell in cells.unique() if cell.casefold() != "m"}
-        is_stated = "setup" in table and "setup" in heading.casefold() and unit_in(table.headings["setup"])
         is_same = "unit" in table and (cells == table.cells["unit"]).all()
-        return not (is_stated or is_same) and bool(units - {None, unit_in(time)})
+        return not is_same and bool(units - {None, unit_in(time)})
     if (role == "quantity" and is_total(time)) or (
         role == "time" and is_total(heading) and ("quantity" in table or table.is_named("quantity"))
     ):
@@ -185,9 +191,17 @@ def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bo
     return bool((is_amount & ~cells.str.match(_DATE) & (cells != used)).any())
 
 
+def _reorders(table: OrderTable, cells: pd.Series) -> bool:
+    """Return whether ``cells`` (O,) count each order's rows in tens or ones, but not from top to bottom."""
+    numbers, order = pd.Series(floats(cells), cells.index), table.order_keys()
+    gaps = numbers.sort_values().groupby(order).diff().dropna()
+    is_count = (gaps == 10).mean() > 0.5 or (len(gaps) > 2 and (gaps == 1).all())
+    return bool(is_count and (numbers.groupby(order).diff() < 0).any())
+
+
 def _has_similar_time(times: pd.Series, operation: pd.Series) -> pd.Series:
     """Return whether each row (O,) has an alternative that takes about as long."""
     by_time = np.lexsort((times, operation))
     time, key = times.to_numpy()[by_time], operation.to_numpy()[by_time]
-    is_close = (key[1:] == key[:-1]) & (time[1:] <= _MAX_RATIO * time[:-1])
+    is_close = (key[1:] == key[:-1]) & ~(time[1:] > _MAX_RATIO * time[:-1])  # or unreadable
     return pd.Series(np.append(is_close, False) | np.append(False, is_close), by_time).sort_index()

@@ -24,6 +24,7 @@ _NAMES = {1e-3: "milliseconds", 1: "seconds", 60: "minutes", 3_600: "hours", 86_
 _SHORT_CLOCK = r"\d+:\d\d"
 _CLOCK = r"(?:\d+(?:-| days?,? ))?\d+:\d\d(?::[0-5]\d(?:[.,]\d+)?)?"  # neither 1:30 PM nor 8:00-9:30
 _SPELT_DAYS = r"(?i)-?[\d.,]+ ?d[^:]*"
+_GERMAN_HOURS = r"(?i)^(std\.?|stunde)$"  # in a heading, "Std" means standard
 _USUAL_SETUP = (240, 14_400)  # seconds; outside these, bare set-ups may have another unit than the times
 _LONG_OPERATION = 28_800  # seconds; times that are usually longer may be minutes and seconds
 _DAYS_RULE = "must be in s, min or h beside --hours, because a day may mean 24 hours or one working day"
@@ -36,16 +37,15 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
         TraceError: a cell is not a duration, or a unit is needed but unknown.
     """
     table = tables["time"]
-    row_units = _row_units(table)
-    parsed = {role: _parse(tables[role], role, row_units) for role in tables}
+    row_units = {"time": _row_units(table, "unit", "time")}
+    if "setup" in table:
+        own = _row_units(table, "setup_unit", "setup")
+        row_units["setup"] = np.where(np.isnan(own), row_units["time"], own)
+    parsed = {role: _parse(tables[role], role, row_units.get(role, np.nan)) for role in tables}
     stated = [role for role, (_, units, _) in parsed.items() if np.isfinite(units).any()]
     given = seconds_in(table.options.time_unit or "")
     if not stated and not has_dates and table.options.now is None:
-        if given:
-            raise TraceError(
-                f"--time_unit: would have no effect, because no dates or units are read from {table.path}. "
-                "Remove it"
-            )
+        table.options.refuse_needless(["time_unit"], f"no dates or units are read from {table.path}")
         return {role: values for role, (values, _, _) in parsed.items()}, np.nan
     _, time_units, is_number = parsed["time"]
     of_numbers = np.unique(time_units[is_number])
@@ -57,7 +57,7 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
         raise TraceError(f"--time_unit: {_DAYS_RULE}")
     table.note(f"All times are counted in {_NAMES[unit]}.")
     if "setup" in parsed and np.isfinite(of_times):
-        _check_setups(table, *parsed["setup"][:2], of_times)
+        _check_setups(table, parsed["setup"][0], parsed["setup"][1], of_times)
     columns = {}
     for role, (values, units, is_number) in parsed.items():
         is_bare = np.isnan(units) & (np.abs(values) > 0.0)
@@ -91,25 +91,26 @@ def _ask_unit(table: OrderTable, role: str, rows: np.ndarray, units: Mapping[str
     )
 
 
-def _row_units(table: OrderTable) -> np.ndarray:
-    """Return the units (O,) in the unit column. It is ignored if it has others, such as pieces."""
+def _row_units(table: OrderTable, role: str, of_role: str) -> np.ndarray:
+    """Return the units (O,) in the column with ``role``. It is ignored if it has others, such as pieces."""
     unknown = np.full(len(table.cells), np.nan)
-    if "unit" not in table:
+    if role not in table:
         return unknown
-    cells = table.cells["unit"]
-    units = _units_of(cells)
+    cells, heading = table.cells[role], folded(table.headings[role])
+    units = _units_of(cells if table.options.legacy else cells.replace(_GERMAN_HOURS, "h", regex=True))
     wrong = np.isnan(units) & (cells != "")
     has_no_clear_unit = np.isnan(units[cells.str.lower() != "m"]).all()
     if wrong.any() and (table.options.plain or has_no_clear_unit):
-        table.ignore("unit", f"{table.example('unit', wrong)} is not a unit of time")
+        table.ignore(role, f"{table.example(role, wrong)} is not a unit of time")
         return unknown
-    if has_no_clear_unit and folded(table.headings["unit"]) == "unit":
-        table.ignore("unit", "'m' may mean metres (for minutes, write min)")
+    if has_no_clear_unit and heading in (("unit",) if table.is_named(role) else ("unit", "uom", "einheit")):
+        table.ignore(role, "'m' may mean metres (for minutes, write min)")
         return unknown
-    table.refuse(wrong, "unit", "must be a unit of time, such as s, min, h or d")
-    if of_heading := unit_in(table.headings["time"]):
-        rule = f"must agree with the heading {shown(table.headings['time'])}"
-        table.refuse(np.isfinite(units) & (units != of_heading), "unit", rule)
+    with table.deferring(role):
+        table.refuse(wrong, role, "must be a unit of time, such as s, min, h or d")
+        if of_heading := unit_in(table.headings[of_role]):
+            rule = f"must agree with the heading {shown(table.headings[of_role])}"
+            table.refuse(np.isfinite(units) & (units != of_heading), role, rule)
     if np.nanmin(units) == np.nanmax(units):
         return np.full(len(units), np.nanmin(units))
     return units
@@ -119,14 +120,12 @@ def _units_of(cells: pd.Series) -> np.ndarray:
     return cells.map({cell: seconds_in(cell) or np.nan for cell in cells.unique()}).to_numpy(float)
 
 
-def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+def _parse(table: OrderTable, role: str, row_units: np.ndarray | float) -> tuple[np.ndarray, ...]:
     """Return a column's values (O,), their stated units (O,), and a mask (O,) of the plain numbers."""
     values = table.numbers_or_nan(role)
     is_number = np.isfinite(values)
-    units = np.full(len(values), unit_in(table.headings[role]) or np.nan)
-    if role in ("time", "setup"):
-        units = np.where(np.isnan(units), row_units, units)
-    elif role == "unavailable_until" and "unit" in table.cells:
+    units = np.full(len(values), unit_in(table.headings[role]) or row_units)
+    if role == "unavailable_until" and "unit" in table.cells:
         of_machines = table.cells["unit"].where(table.cells["order"] == "", "")
         units = np.where(np.isnan(units), _units_of(of_machines), units)
     if not (is_number | (table.cells[role] == "")).all():
@@ -137,7 +136,8 @@ def _parse(table: OrderTable, role: str, row_units: np.ndarray) -> tuple[np.ndar
     is_omitted = (table.cells[role] == "") & (role != "time")
     number = "a finite number" if is_signed else "a finite number, zero or more,"
     other = "a duration such as 1:30" if role in ("time", "setup") else "a date such as 2024-03-01"
-    table.refuse(~(is_valid | is_omitted), role, f"must be {number} or {other}")
+    with table.deferring():
+        table.refuse(~(is_valid | is_omitted), role, f"must be {number} or {other}")
     return values, units, is_number
 
 

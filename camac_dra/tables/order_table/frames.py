@@ -47,7 +47,6 @@ class FrameTable(OrderTable):
         frame = frame.reset_index(levels) if levels else frame
         self._names = [str(heading).strip() for heading in frame.columns]
         self._matching = headings.match_columns(name, self._names, options)
-        self.notes, self.doubts, self.faults = list(self._matching.notes), [], list(self._matching.ties)
         columns = {role: frame.iloc[:, index] for role, index in self._matching.indices.items()}
         self._numeric = {role for role, column in columns.items() if column.dtype.kind in "iuf"}
         self._decimal_rule = decimals.DecimalRule(self.separator, ())

@@ -12,7 +12,7 @@ from camac_dra.tables.cells.headings import CAPITAL, unit_of_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.utils import shell
-from camac_dra.utils.errors import TraceError, did_you_mean
+from camac_dra.utils.errors import TraceError, did_you_mean, refuse_doubts
 from camac_dra.utils.schema.base import SECONDS, shown
 from camac_dra.utils.tabular.header import folded
 from camac_dra.utils.tabular.layout import plain_heading
@@ -34,12 +34,15 @@ _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|produc
 _PIECE = "(piece|pc|unit|part|item)"
 _PRODUCT = r"products?|items?|parts?|articles?|materials?|sku|artikel\w*|routes?|routings?"
 _PER_SEVERAL = r"(?i)(?:per|/)[ _]?(\d+(?:[,. ]000)?)[ _]?(?:pieces|pcs|units|parts|items)?"
+_UNIT = r"(time)?(unit|uom)(ofmeas\w*)?"
 _WHEN = "(date|time|datetime|at|by|on)?"
+_LATER = "(?#later)"  # marks the patterns that stored runs of releases up to 0.5.0 do not know
 # The patterns of a role are in order of preference.
 _USUAL = {
     "instance": ["instance"],
-    "order": [_ORDER + _ID, f"{_ORDER}(name|s)"],
+    "order": [_ORDER + _ID, f"{_ORDER}(name|s)", f"{_LATER}fa{_ID}"],
     "step": [
+        f"{_LATER}(avo|afo|oprseq){_ID}",
         f"({_OPERATION}|step|task|route|routing|process)(seq|sequence|order){_ID}",
         f"(route|routing|process)?step{_ID}|(seq|sequence){_ID}|{_OPERATION}(no|nr|num|number|index|idx)",
         f"{_OPERATION}(id|nummer)",
@@ -55,20 +58,26 @@ _USUAL = {
     "time": [
         f"{_PLANNED}{_WORK}?(time|duration)s?(per{_PIECE})?|dauer|bearbeitungszeit",
         f"total{_WORK}?(time|duration)|hours|hrs|minutes|mins|seconds",
+        f"{_LATER}(vorgabe|stück)?zeit|tetime|standard|h",  # te and tr count only with a unit
     ],
-    "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
+    "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit", f"{_LATER}{_WORK}{_UNIT}|uom|einheit"],
+    "setup_unit": [f"{_LATER}setup{_UNIT}"],
     "quantity": [f"{_ORDER}?(quantity|qty)|pieces|pcs|menge|stückzahl", "(lot|batch)(size|quantity|qty)"],
     "base_quantity": [],  # it must be named
-    "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit"],
+    "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit", f"{_LATER}trtime"],
     "family": [f"setup(family|group|class){_ID}", f"(product|part|job)?family{_ID}"],
     "release": [f"{_ORDER}?(released?|ready|earlieststart){_WHEN}s?|freigabe", f"{_ORDER}?arrival{_WHEN}"],
     "due": [
         f"{_ORDER}?due{_WHEN}s?",
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
+        f"{_LATER}(eckend)?termin|basicfinishdate",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
     "places": ["places", f"({_MACHINE}|{_CENTRE}|job)?slots|parallel({_MACHINE}s|slots|capacity)"],
-    "status": [f"({_OPERATION}|step|task)?status|(is)?(done|finished|completed?)", f"{_ORDER}status"],
+    "status": [
+        f"({_OPERATION}|step|task)?status|(is|op)?(done|finished|completed?)|erledigt",
+        f"({_ORDER}|system)status",
+    ],
     "predecessors": [],  # they can only be omitted
     "running": ["(is)?running"],
     "unavailable_until": ["(machine)?(unavailable|down)until"],
@@ -87,18 +96,18 @@ _SUGGESTIONS = (
     ("", r"done|completed?(?! by)|scrap\w*|reject\w*|created|stamp|zone|lead|(order|entry) date|operators?"),
     ("", r"capacity (in )?(h|hrs?|hours|min|kg|t|l)"),
     ("", r"sales amount|amount (eur|usd)|thickness|set ?up sheet|parts list|updated|(print|invoice) date"),
-    ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
+    ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)|^h (mm|cm|in)"),
     ("places", r"(number|num|no) (of )?machines|machine (count|qty|quantity)"),
     ("quantity", r"qty|quantit\w+|\w*menge|anzahl|stk|losgr\w+|cantidad|^(ordered|cycles)$"),
     ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
     ("places", r"capacit\w+|places|slots|positions|racks|parallel|max load"),
     ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*|set (time|hours|hrs)|prep|prepar\w+|tear ?down"),
-    ("release", r"start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before|material date"),
+    ("release", r"(eck)?start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before|material date"),
     ("due", r"ends?|finish\w*|dates?|due|deadline"),
     ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
     ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
     ("due", r"ship\w*|promis\w*|deliver\w*|need\w*|required|by|\w*termin|\w*datum"),
-    ("", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
+    ("machine", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
     ("step", r"operations?|oper|op|task|activity|process|descr?\w*|text|vorgang\w*|arbeitsgang|bezeichnung"),
     ("step", rf"{_PRODUCT}|notes?|comments?|remarks?|name|type|work"),
     ("time", r"estimated?|planned|budget(ed)?|standard|target|remaining|soll"),
@@ -119,11 +128,13 @@ class Matching:
     indices: dict[str, int] = field(default_factory=dict)
     rivals: dict[int, str] = field(default_factory=dict)  # the role that each unused column suggests
     notes: list[str] = field(default_factory=list)
-    ties: list[str] = field(default_factory=list)  # a message for each role that several columns fit
+    guesses: list[str] = field(default_factory=list)  # a refusal for each role whose column is only likely
 
 
-def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> Matching:
-    """Assign roles to the ``headings``, which are found at ``place``.
+def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hint: str = "") -> Matching:
+    """Assign roles to the ``headings``, which are found at ``place``. Refusals end with the ``hint``.
+
+    Of several or unusual candidates, the first is taken, so that the refusal can list the other doubts too.
 
     Raises:
         TraceError: a required or named column is missing.
@@ -131,7 +142,9 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
     named = dict(options.columns)
     taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
     free = (index for index in range(len(headings)) if index not in taken.values())
-    usual = {index: _usual_role(headings[index], options.legacy) for index in free}
+    has_size = not {"l", "w", "b"}.isdisjoint(map(folded, headings))  # beside these, "H" is no time
+    meant = ["Height" if has_size and folded(heading) == "h" else heading for heading in headings]
+    usual = {index: _usual_role(meant[index], options.legacy) for index in free}
     matching = Matching(taken)
     for role in (role for role in ROLES if role not in named and options.supports(role)):
         ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
@@ -139,18 +152,22 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions) -> 
             continue
         if ranks:
             _choose(headings, role, ranks, options.plain, matching)
-    if missing := [role for role in REQUIRED if role not in matching.indices]:
-        may_be_half = missing == ["machine", "time"] or any(_has_word(_PRODUCT, name) for name in headings)
-        raise TraceError(
-            f"{place}: the header must contain {', '.join(missing)}, got {listed(headings)}. Each row must "
-            f"be one operation. Rename the columns, or pass --columns {'=HEADING,'.join(missing)}=HEADING."
-            + (_SECOND_TABLE if may_be_half else "")
+    rivals = {index: _suggested_role(meant[index]) for index in usual if headings[index]}
+    if missing := [role for role in REQUIRED if role not in taken]:
+        first = {"order" if role == UNKNOWN else role: index for index, role in reversed(rivals.items())}
+        likely = {role: first[role] for role in missing} if first.keys() >= set(missing) else {}
+        names = (
+            f"{role}={shell.join([headings[likely[role]]]) if likely else 'HEADING'}" for role in missing
         )
-    matching.ties = [f"{place}: {tie}" for tie in matching.ties]
-    if matching.ties and options.live:
-        raise TraceError(matching.ties[0])
-    unused = (index for index in usual if index not in taken.values() and headings[index])
-    matching.rivals = {index: _suggested_role(headings[index]) for index in unused}
+        may_be_half = missing == ["machine", "time"] or any(_has_word(_PRODUCT, name) for name in headings)
+        matching.guesses.append(
+            f"{', '.join(missing)}, got {listed(headings)}. Each row must be one operation. Rename the "
+            f"columns, or name them, as in --columns {','.join(names)}.{_SECOND_TABLE * may_be_half}"
+        )
+        taken |= likely
+    matching.guesses = [f"{place}: the header must contain {guess}{hint}" for guess in matching.guesses]
+    refuse_doubts(matching.guesses if options.live or not taken.keys() >= set(REQUIRED) else ())
+    matching.rivals = {index: role for index, role in rivals.items() if index not in taken.values()}
     return matching
 
 
@@ -181,7 +198,7 @@ def unit_in(heading: str) -> float | None:
 def is_per_piece(heading: str) -> bool:
     """Return whether a time's heading is like "Minutes per piece" or "Cycle time"."""
     return pieces_in(heading) > 1 or any(
-        re.fullmatch(f"{_PIECE}|cycle|stückzeit", word) for word in _words(heading)
+        re.fullmatch(f"{_PIECE}|cycle|stückzeit|te", word) for word in _words(heading)
     )
 
 
@@ -253,12 +270,12 @@ def _choose(
     if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
         is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
         chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
-    if len(chosen) > 1 and role in ("places", "status"):  # their cells are checked later
-        return
+    if len(chosen) > 1 and (role in ("places", "status") or _LATER in _USUAL[role][ranks[chosen[0]]]):
+        return  # their cells are checked later
     if len(chosen) > 1:
         distinct = (headings[index] for index in chosen[:_MAX_LISTED] if headings.count(headings[index]) == 1)
         remedies = ["Remove or rename one", *(f"pass {columns_flag(role, name)}" for name in distinct)]
-        matching.ties.append(f"the header must contain {role} exactly once. {', or '.join(remedies)}.")
+        matching.guesses.append(f"{role} exactly once. {', or '.join(remedies)}.")
     if chosen:
         matching.indices[role] = chosen[0]
     is_checked_later = role in ("time", "setup", "quantity")  # with their cells
@@ -280,7 +297,7 @@ def _usual_role(heading: str, legacy: bool = False) -> tuple[str, int]:
     for spelling, roles in spellings:
         for role in roles:
             for rank, pattern in enumerate(_USUAL[role]):
-                if re.fullmatch(pattern, spelling):
+                if re.fullmatch(pattern, spelling) and not (legacy and _LATER in pattern):
                     return role, rank
     return "", 0
 

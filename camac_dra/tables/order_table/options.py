@@ -3,9 +3,11 @@
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from camac_dra.utils.errors import TraceError
+
 USE_ORDER_BOOK = "use `schedule FILE --output plan.csv` or `--config own_shop --data FILE`"
 DATE_OPTIONS = ("now", "hours", "holidays", "time_zone")
-_PLANNING = ("due", "release", "weight", "setup", "family", "places")  # a plain job shop has none
+_PLANNING = ("due", "release", "weight", "setup", "setup_unit", "family", "places")  # not in a job shop
 STATE = ("running", "unavailable_until")
 
 
@@ -36,3 +38,8 @@ class ReadOptions:
     def given(self, names: Iterable[str]) -> list[str]:
         """Return those of the options ``names`` that are set."""
         return [name for name in names if getattr(self, name) not in (None, ())]
+
+    def refuse_needless(self, names: Iterable[str], reason: str, advice: str = "Remove it") -> None:
+        """Raise `TraceError` if one of the options ``names`` is set."""
+        for name in self.given(names):
+            raise TraceError(f"--{name}: would have no effect, because {reason}. {advice}")

@@ -25,7 +25,7 @@ def read_places(table: OrderTable, rows: pd.DataFrame) -> np.ndarray:
     stating = table.with_cells(pd.concat([table.cells, table.machine_cells]))
     keys = stating.cells[[role for role in _MACHINE if role in table]]
     stated = np.ones(len(rows))
-    with table.guessing("places"):
+    with table.deferring("places"):
         stated = _stated_places(stating, keys.groupby(list(keys)).ngroup().to_numpy())[: len(rows)]
     places = np.minimum(stated, rows.groupby(_MACHINE)["order"].transform("nunique").to_numpy()).astype(int)
     check_rows(table.path, places.sum())
@@ -51,6 +51,8 @@ def seat_running(rows: pd.DataFrame, running: np.ndarray) -> pd.DataFrame:
 
 def expand_places(rows: pd.DataFrame) -> pd.DataFrame:
     """Replace each row by one for each of its ``places``, as alternatives in one step."""
+    if "places" not in rows:
+        return rows
     if "step" not in rows and (rows["places"] > 1).any():
         position = rows.groupby(["instance", "order"])["rank"].rank(method="dense")
         rows = rows.assign(step=position.astype(int).astype(str))
@@ -64,8 +66,9 @@ def _stated_places(table: OrderTable, machine: np.ndarray) -> np.ndarray:
     """Return the places of each row's ``machine``. One row suffices to state them, and the default is 1."""
     stated = pd.Series(table.numbers("places", optional=True))
     table.refuse((stated % 1 > 0) | (stated == 0), "places", "must be a whole number, 1 or more")
-    is_listed = table.cells.index.duplicated(keep=False)
-    table.refuse(is_listed & (stated > 1), "places", "must stand in a row with one machine, not a list")
+    table.refuse(
+        table.is_listed() & (stated > 1), "places", "must stand in a row with one machine, not a list"
+    )
     if table.options.legacy and table.headings["places"] != "places" and not table.is_named("places"):
         table.refuse(stated > _MAX_LEGACY, "places", "could also be hours, a mass or pieces")
     return table.common_values("places", stated, machine, "for a machine").fillna(1).to_numpy()

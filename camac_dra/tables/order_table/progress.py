@@ -14,11 +14,12 @@ from camac_dra.utils.schema.base import shown
 
 _DONE = (
     r"done|completed?|finished|closed|cancell?ed|deleted|shipped|fertig|erledigt|abgeschlossen|100 ?%"
-    r"|(\w+ )*(cnf|teco)( \w+)*"
+    r"|(\w+ )*(cnf|teco|rück|tabg)( \w+)*"
 )
 _OPEN = (
     rf"{NOT_RUNNING}|0 ?%|open(ed)?|new|created|planned|scheduled|released|ready|waiting|pending|queued"
-    r"|not started|to ?do|late|on time|offen|geplant|freigegeben|rel|firm( planned)?|waiting for another \w+"
+    r"|not started|to ?do|late|on time|offen|geplant|freigegeben|firm( planned)?|waiting for another \w+"
+    r"|(rel|crtd|frei|er[oö]f)( +(prt|prc|macm|setc|druc|vokl|mabs|abrv))*"  # SAP's codes
 )
 _BEGUN = rf"{_DONE}|in[ _]pro(gress|cess)|started|running|wip|on hold"
 _QUESTION = rf"(?i)(is|op|operation)?[ _]?({_DONE})\??"  # a heading under which yes means done
@@ -54,8 +55,7 @@ def _doubt_other_columns(table: OrderTable) -> None:
 
 
 def _apply_status(table: OrderTable) -> None:
-    heading, cells = table.headings["status"], table.cells
-    order = [cells[role] for role in ("instance", "order") if role in table]
+    heading, cells, order = table.headings["status"], table.cells, table.order_keys()
     status = cells["status"].str.lower().str.replace("_", " ")
     if re.search("(?i)order|job", heading):  # one row is enough
         status = status.mask(status == "", status.groupby(order).transform("max"))

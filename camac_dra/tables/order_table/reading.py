@@ -68,13 +68,15 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     rows = pd.DataFrame({role: table.names(role) for role in ("order", "machine")})
     rows["instance"] = table.names("instance") if "instance" in table else default_instance
     order = rows.groupby(["instance", "order"], sort=False).ngroup().to_numpy()
-    steps = read_steps(table, order, source)
-    machines = describe_machines(table, source)
+    steps = {"rank": source}
+    with table.deferring():
+        steps = read_steps(table, order, source)
+    machines = describe_machines(table)
     times, unit, timeline = _read_times(table, machines)
     unavailable_until = times.pop("unavailable_until", None)
     rows = rows.assign(**steps, **times)
     running = running_marks(table)
-    with table.guessing("quantity"):
+    with table.deferring("quantity"):
         rows["time"] *= np.where(running, 1.0, _quantities(table, order))
     if "setup" in table:
         rows["setup"] = rows["setup"].fillna(0.0)
@@ -82,10 +84,12 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
             rows["family"] = table.names("family", optional=True)
         table.note(_describe_setups(rows))
     if "weight" in table:
-        rows["weight"] = table.numbers("weight", optional=True)
-        doubts.doubt_weights(table, rows["weight"].dropna())
-    for role in (role for role in _IF_EMPTY if role in table):
-        rows[role] = _order_values(table, role, rows[role], order)
+        with table.deferring("weight"):
+            rows["weight"] = table.numbers("weight", optional=True)
+            doubts.doubt_weights(table, rows["weight"].dropna())
+    for role in (role for role in _IF_EMPTY if role in rows):
+        with table.deferring():
+            rows[role] = _order_values(table, role, rows[role], order)
     if "optimal_start" in table:
         rows["optimal_start"] = table.numbers("optimal_start")
     if "best_known" in table:
@@ -94,13 +98,11 @@ def read_rows(table: OrderTable, default_instance: str) -> Reading:
     doubts.doubt_predecessors(table, rows, finished)
     doubts.doubt_merged_rows(table, rows, source)
     if table.options.limited and not table.options.live:
-        doubts.doubt_similar_machines(table, rows)
+        doubts.doubt_similar_names(table, rows)
         doubts.doubt_missing_work(table, rows, running)
     if "places" in table:
         rows = seat_running(rows.assign(places=read_places(table, rows)), running)
-        rows = expand_places(add_running(table, rows, order, source))
-    else:
-        rows = add_running(table, rows, order, source)
+    rows = expand_places(add_running(table, rows, order))
     _note_unused_columns(table)
     return Reading(rows, None if np.isnan(unit) else float(unit), timeline)
 
@@ -109,6 +111,7 @@ def _ignore_needless_columns(table: OrderTable) -> None:
     are_totals = is_total(table.headings["time"], table.options.legacy)
     reasons = {
         "family": ("setup" not in table, "there are no set-up times"),
+        "setup_unit": ("setup" not in table, "there are no set-up times"),
         "weight": ("due" not in table, "there are no due dates"),
         "quantity": (are_totals, "the times are totals"),
         "base_quantity": (are_totals, "the times are totals"),
@@ -131,8 +134,8 @@ def _read_times(
     may_have_dates = not table.options.live or table.options.now is not None
     dated = {role: source for role, source in moments.items() if may_have_dates and has_dates(source, role)}
     counted = {role: source for role, source in moments.items() if role not in dated}
-    if may_have_dates:
-        refuse_serial_dates(counted)
+    with table.deferring():
+        refuse_serial_dates(counted if may_have_dates else {})
     if table.options.now is not None:
         rule = "could be a time of day or a duration (write a date, as in 2024-03-01T10:30, or a number)"
         for role, source in counted.items():
@@ -141,11 +144,9 @@ def _read_times(
         rule = f"must be a number in this scenario (for dates, {USE_ORDER_BOOK})"
         machines.refuse(machines.cells["unavailable_until"] != "", "unavailable_until", rule)
     has_timeline = bool(dated) or table.options.now is not None
-    if not has_timeline and (needless := table.options.given(DATE_OPTIONS)):
-        raise TraceError(
-            f"--{needless[0]}: would have no effect, because no dates are read from {table.path}. Remove it, "
-            "or give the date of time 0, as in --now 2024-03-01T08:00"
-        )
+    if not has_timeline:
+        advice = "Remove it, or give the date of time 0, as in --now 2024-03-01T08:00"
+        table.options.refuse_needless(DATE_OPTIONS, f"no dates are read from {table.path}", advice)
     lengths = {role: table for role in ("time", "setup") if role in table}
     columns, unit = read_durations(lengths | counted, bool(dated))
     if counted:
@@ -165,10 +166,9 @@ def _quantities(table: OrderTable, order: np.ndarray) -> pd.Series | float:
     """Return the factor (O,) on each row's time. The quantity may change along a route, as with scrap."""
     time = table.headings["time"]
     if "quantity" not in table:
-        is_cycle = "cycle" in time.casefold() and not table.unused_headings()
-        if is_per_piece(time) and not (
-            is_cycle or table.rival_cells("quantity") or table.is_named("quantity")
-        ):
+        is_cycle = "cycle" in time.casefold() and not table.rival_cells()
+        is_explained = is_cycle or table.rival_cells("quantity") or table.is_named("quantity")
+        if is_per_piece(time) and not is_explained:
             readings = {"HEADING": "to multiply it", "": "if it is the time for the whole order"}
             table.require_choice("quantity", f"{shown(time)} has no quantity beside it", readings)
         return 1.0
@@ -214,21 +214,17 @@ def _best_known(table: OrderTable, instance: pd.Series) -> pd.Series | float:
     """Return the best known makespan (O,) of each row's instance, or NaN. One row suffices to state it."""
     try:
         stated = pd.Series(table.numbers("best_known", optional=True))
-        first = stated.groupby(instance).transform("first")
         table.refuse(stated == 0.0, "best_known", "must be above 0, or empty")
-        table.refuse(
-            stated.notna() & (stated != first), "best_known", "must be the same throughout an instance"
-        )
+        return table.common_values("best_known", stated, instance.to_numpy(), "throughout an instance")
     except TraceError as error:
         if table.options.limited:
             raise
         table.note(f"{str(error).removeprefix(f'{table.path}, ')} The column is ignored.")
         return np.nan
-    return first
 
 
 def _note_unused_columns(table: OrderTable) -> None:
-    if unused := table.unused_headings():
+    if unused := list(table.rival_cells()):
         table.note(f"Ignored columns: {listed(unused)}.")
     if table.options.plain and table.rival_cells("due"):
         table.note(f"This scenario reads no due dates. For them, {USE_ORDER_BOOK}.")

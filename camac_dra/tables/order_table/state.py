@@ -30,16 +30,13 @@ def check_unread_state(table: OrderTable, unused: Sequence[str]) -> None:
             )
 
 
-def describe_machines(table: OrderTable, source: np.ndarray) -> OrderTable:
-    """Return the table of the rows (K,) without an order, and of the operations with ``unavailable_until``.
-
-    ``source`` (O,) is each operation's row before lists were expanded.
-    """
+def describe_machines(table: OrderTable) -> OrderTable:
+    """Return the table of the rows (K,) without an order, and of operations with ``unavailable_until``."""
     cells = table.machine_cells
     if "unavailable_until" in table:
         is_stated = (table.cells["unavailable_until"] != "").to_numpy()
         rule = "must be a single machine in a row with unavailable_until (give each a row without an order)"
-        table.refuse(is_stated & _is_listed(source), "machine", rule)
+        table.refuse(is_stated & table.is_listed(), "machine", rule)
         cells = pd.concat([cells, table.cells[is_stated]]).sort_index()
     machines = table.with_cells(cells)
     if "running" in table:
@@ -62,7 +59,7 @@ def add_machine_state(
     machine, distinct = _keys(stated).factorize()
     _, first = np.unique(machine, return_index=True)
     of_rows = pd.Index(distinct).get_indexer(_keys(rows))  # (O,) or -1
-    _check_unused_machines(machines, stated["machine"], ~np.isin(machine, of_rows), until, rows)
+    _check_unused_machines(machines, ~np.isin(machine, of_rows), until, rows)
     columns = {}
     if until is not None:
         times = pd.Series(np.maximum(until, 0.0))
@@ -76,7 +73,7 @@ def add_machine_state(
     )
 
 
-def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source: np.ndarray) -> pd.DataFrame:
+def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray) -> pd.DataFrame:
     """Return the ``rows`` with ``running``, and without the alternatives to the operations that run.
 
     Raises:
@@ -84,7 +81,7 @@ def add_running(table: OrderTable, rows: pd.DataFrame, order: np.ndarray, source
     """
     if "running" not in table or not (running := running_marks(table)).any():
         return rows
-    table.refuse(running & _is_listed(source), "machine", "must be a single machine in a running row")
+    table.refuse(running & table.is_listed(), "machine", "must be a single machine in a running row")
     _refuse_second(table, running, order, "an order")
     _refuse_second(table, running, _keys(rows).factorize()[0], "a machine")
     is_first = (rows["rank"] == rows["rank"].groupby(order).transform("min")).to_numpy()
@@ -117,11 +114,6 @@ def _keys(rows: pd.DataFrame) -> pd.Index:
     return pd.Index(rows["instance"] + "\x1f" + rows["machine"])
 
 
-def _is_listed(source: np.ndarray) -> np.ndarray:
-    """Return a mask (O,) of the rows that come from a list of machines."""
-    return np.bincount(source)[source] > 1
-
-
 def _refuse_second(table: OrderTable, running: np.ndarray, group: np.ndarray, owner: str) -> None:
     is_second = running & pd.Series(np.where(running, group, -1)).duplicated().to_numpy()
     if is_second.any():
@@ -130,32 +122,20 @@ def _refuse_second(table: OrderTable, running: np.ndarray, group: np.ndarray, ow
 
 
 def _check_unused_machines(
-    machines: OrderTable,
-    names: pd.Series,
-    is_unused: np.ndarray,
-    until: np.ndarray | None,
-    rows: pd.DataFrame,
+    table: OrderTable, is_unused: np.ndarray, until: np.ndarray | None, rows: pd.DataFrame
 ) -> None:
     """Doubt the stop of a machine that no order uses, unless it is numbered like one that is in use."""
+    names = table.cells["machine"]
     is_list = is_unused & names.str.contains("[|;]")
-    machines.refuse(is_list, "machine", "must be a single machine in a row without an order")
-    if not is_unused.any():
+    table.refuse(is_list, "machine", "must be a single machine in a row without an order")
+    if is_unused.any():
+        table.note(f"no order uses {table.example('machine', is_unused)}, so its row is ignored.", is_unused)
+    if until is None or table.options.live:
         return
-    machines.note(
-        f"no order uses {machines.example('machine', is_unused)}, so its row is ignored.", is_unused
-    )
-    known = rows["machine"].unique().tolist()
-    is_sibling = names.map(stem).isin([stem(name) for name in known if name != stem(name)]) & (
-        names != names.map(stem)
-    )
-    if (
-        until is not None
-        and (is_odd := is_unused & ~is_sibling & (until > 0)).any()
-        and not machines.options.live
-    ):
+    known, stems = rows["machine"].unique().tolist(), names.map(stem)
+    is_sibling = stems.isin([stem(name) for name in known if name != stem(name)]) & (names != stems)
+    if (is_odd := is_unused & ~is_sibling & (until > 0)).any():
         name = names[is_odd].iloc[0]
         question = f"{shown(name)} is stopped, but no order uses it"
         remedy = f"{did_you_mean(name, known)} Correct the name".lstrip()
-        machines.doubt_cells(
-            "machine", question, {machines.headings["machine"]: "if it is right"}, is_odd, remedy
-        )
+        table.doubt_cells("machine", question, {table.headings["machine"]: "if it is right"}, is_odd, remedy)

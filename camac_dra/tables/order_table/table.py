@@ -28,7 +28,8 @@ from camac_dra.utils.tabular.layout import Header, plain_heading
 from camac_dra.utils.tabular.text import TextFile
 
 _MISSING_NAME = r"-+|NULL|#N/A|#NV|#[A-Z/0]+[!?]"  # includes the error values of spreadsheets
-_OF_MACHINES = ("instance", "machine", "family", "unit", "best_known", "places", "status", *STATE)
+_UNITS = ("unit", "setup_unit")
+_OF_MACHINES = ("instance", "machine", "family", "best_known", "places", "status", *_UNITS, *STATE)
 _SPACES = r"(?<!\d) | (?!\d)"  # "1 11" and "11 1" still differ
 _NARROW = {code + 0xFEE0: code for code in range(ord("!"), ord("~") + 1)}
 _NUMERIC = ("time", "setup", "quantity", "base_quantity", "weight", "places", *headings.MOMENTS)
@@ -45,6 +46,7 @@ class OrderTable(Trace):
         notes: sentences for the user on how the table is read.
         doubts: sentences on second readings that would change the plan, each with its remedy.
         faults: errors that were put off, so that one refusal can list them with the doubts.
+        offers: for a role without a column, the heading that a doubt suggests.
     """
 
     machine_cells: pd.DataFrame
@@ -53,16 +55,14 @@ class OrderTable(Trace):
         """Read the columns that have a role. Optional ones that are empty are left out."""
         self.path = path
         self.options = options
-        self.doubts: list[str] = []  # `Trace` adds the notes on the layout, which are no doubts
         super().__init__(path, headings.REQUIRED, file=file)
-        self.notes = [*file.notes, *self._header.notes, *self._matching.notes]
-        self.doubts, self.faults = [], list(self._matching.ties)
         self.separator = self._header.separator
         self._names = self._header.names
         indices = self._matching.indices
         columns = pd.concat(self._read_chunks(sorted({*indices.values(), *self._matching.rivals})))
         self._rival_cells = columns[list(self._matching.rivals)]
-        self._use_cells(pd.DataFrame({role: columns[index] for role, index in indices.items()}))
+        cells = pd.DataFrame({role: columns[index] for role, index in indices.items()})
+        self._use_cells(cells, [*file.notes, *self._header.notes])
 
     def __contains__(self, role: str) -> bool:
         """Return whether a column is in use for ``role``."""
@@ -88,10 +88,6 @@ class OrderTable(Trace):
             message = f"{line[0].upper()}{line[1:]}: {message}"
         self.notes.append(message)
 
-    def add_doubt(self, message: str, rows: Any = None) -> None:
-        """Add one of the ``doubts``, with the first line that is marked in ``rows`` (J,), if given."""
-        self.doubts.append(f"{self.path}{'' if rows is None else f', {self.line(rows)}'}: {message}")
-
     def require_choice(
         self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, remedy: str = ""
     ) -> None:
@@ -99,9 +95,12 @@ class OrderTable(Trace):
 
         ``remedy`` is a change to the file that settles it too.
         """
+        if role not in self and (heading := next(filter(None, readings), "")) in self._names:
+            self.offers.setdefault(role, heading)
         flags = (f"{headings.columns_flag(role, name)} {effect}" for name, effect in readings.items())
         advice = f"{remedy}, or pass" if remedy else "Pass"
-        self.add_doubt(f"{question}. {advice} {', or '.join(flags)}.", rows)
+        place = self.path if rows is None else f"{self.path}, {self.line(rows)}"
+        self.doubts.append(f"{place}: {question}. {advice} {', or '.join(flags)}.")
 
     def doubt_cells(
         self, role: str, question: str, readings: Mapping[str, str], rows: Any = None, remedy: str = ""
@@ -111,8 +110,8 @@ class OrderTable(Trace):
         if named is not None and headings.confirms(role, named):
             self.note(f"{question}, but --columns settles it.", rows)
             return
-        marks = {name: headings.CONFIRMED * (not headings.confirms(role, name)) for name in readings}
-        readings = {name + marks[name] * (name == self.headings.get(role)): readings[name] for name in marks}
+        if role in self and not headings.confirms(role, used := self.headings[role]):
+            readings = {name + headings.CONFIRMED * (name == used): readings[name] for name in readings}
         self.require_choice(role, question, readings, rows, remedy)
 
     def without(self, role: str, rival: str) -> dict[str, str]:
@@ -120,24 +119,20 @@ class OrderTable(Trace):
         return {self.headings.get(role, ""): f"to ignore {shown(rival)}"}
 
     @contextmanager
-    def guessing(self, role: str) -> Iterator[None]:
-        """Turn a `TraceError` into a doubt, unless ``--columns`` names the role or the shop is running."""
-        try:
-            yield
-        except TraceError as error:
-            if self.is_named(role) or self.options.live:
-                raise
-            self.doubts.append(f"{error} Correct it, or pass {headings.columns_flag(role)} to ignore it.")
+    def deferring(self, role: str = "") -> Iterator[None]:
+        """Add a `TraceError` to the ``faults``, except in a running shop, which sets its rows aside.
 
-    @contextmanager
-    def deferring(self) -> Iterator[None]:
-        """Add a `TraceError` to the ``faults``, except in a running shop, which sets its rows aside."""
+        An error in the column of a ``role`` that ``--columns`` does not name is only a doubt.
+        """
         try:
             yield
         except TraceError as error:
             if self.options.live:
                 raise
-            self.faults.append(str(error))
+            if role and not self.is_named(role):
+                self.doubts.append(f"{error} Correct it, or pass {headings.columns_flag(role)} to ignore it.")
+            else:
+                self.faults.append(str(error))
 
     def ignore(self, role: str, reason: str) -> None:
         """Stop using a column, and note the reason."""
@@ -164,10 +159,10 @@ class OrderTable(Trace):
     def names(self, role: str, optional: bool = False) -> np.ndarray:
         """Return a column of names (J,)."""
         names = self.cells[role]
-        self.refuse((names == "") & (not optional), role, "must not be empty")
-        if not self.options.plain:
+        with self.deferring():
+            self.refuse((names == "") & (not optional), role, "must not be empty")
             rule = "must be a name, and not a mark for a missing value"
-            self.refuse(names.str.fullmatch(_MISSING_NAME), role, rule)
+            self.refuse(names.str.fullmatch(_MISSING_NAME) & (not self.options.plain), role, rule)
         return names.to_numpy()
 
     def merge_spellings(self, role: str) -> None:
@@ -195,6 +190,14 @@ class OrderTable(Trace):
                 self.machine_cells = cells.iloc[len(self.cells) :]
                 self.replace_cells(cells.iloc[: len(self.cells)])
 
+    def is_listed(self) -> np.ndarray:
+        """Return a mask (J,) of the rows that come from a list of machines."""
+        return self.cells.index.duplicated(keep=False)
+
+    def order_keys(self) -> list[pd.Series]:
+        """Return the columns (J,) that identify each row's order."""
+        return [self.cells[role] for role in ("instance", "order") if role in self]
+
     def numbers_or_nan(self, role: str) -> np.ndarray:
         """Return a column (J,) of numbers, with NaN for all other cells."""
         return self._as_numbers(self.cells[role], role)
@@ -216,12 +219,12 @@ class OrderTable(Trace):
         ]
         return f"Columns: {', '.join(parts)}."
 
-    def unused_headings(self) -> list[str]:
-        """Return the headings of the columns that have no role."""
-        return [self._names[index] for index in self._matching.rivals]
-
-    def _use_cells(self, cells: pd.DataFrame) -> None:
-        """Set the headings, the rows of operations and those of machines, given the text of each role."""
+    def _use_cells(self, cells: pd.DataFrame, notes: Sequence[str] = ()) -> None:
+        """Set the attributes, given the text of each role and any ``notes`` on the file."""
+        self.notes = [*notes, *self._matching.notes]
+        self.faults = list(self._matching.guesses)
+        self.doubts: list[str] = []
+        self.offers: dict[str, str] = {}
         indices = self._matching.indices
         self.headings = {
             role: self._names[indices[role]] for role in sorted(indices, key=indices.__getitem__)
@@ -230,6 +233,8 @@ class OrderTable(Trace):
             name = given.removesuffix(headings.CONFIRMED)
             if name and headings.unit_in(name) and folded(name) != folded(self.headings[role]):
                 self.headings[role] = name
+        if folded(self.headings["time"]) == "h" and not self.options.legacy:
+            self.headings["time"] += " (h)"
         optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]
         cells = cells.assign(**{role: narrowed(cells[role]) for role in _NUMERIC if role in indices})
         is_missing = {role: _is_missing(cells[role], role) for role in indices}
@@ -251,10 +256,8 @@ class OrderTable(Trace):
 
     def _check_header(self, required: Sequence[str], optional: Sequence[str]) -> None:
         place = f"{self.path}, line {self._header.line}"
-        try:
-            self._matching = headings.match_columns(place, self._header.names, self.options)
-        except TraceError as error:  # the orders may be on another sheet
-            raise TraceError(" ".join([str(error), *self._file.notes])) from None
+        hint = "".join(f" {note}" for note in self._file.notes)  # the orders may be on another sheet
+        self._matching = headings.match_columns(place, self._header.names, self.options, hint)
 
     def _decimal_of(self, column: str) -> decimals.Choice:
         cells = self.cells[column]
