@@ -14,7 +14,6 @@ Shapes: J rows, T steps, N agents, R resources, A amount columns.
 
 import math
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from itertools import product
 from pathlib import Path
@@ -35,18 +34,18 @@ from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, Form, Grid
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.inference.units import is_energy, units_of
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
-from camac_dra.tables.io.files import read_cells, sheets_of
+from camac_dra.tables.io.files import first_readable, read_cells
 from camac_dra.tables.options import AGGREGATIONS, ROWS, Columns, RoleOverrides, day_first
 from camac_dra.tables.row_forms import steps_of
 from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
 from camac_dra.tables.rows.missing import fill_missing
-from camac_dra.tables.rows.selection import Rows, read_quota_column, usable_rows
+from camac_dra.tables.rows.selection import ROUNDED_TOTAL, Rows, read_quota_column, usable_rows
 from camac_dra.tables.sacct import with_sacct_roles
 from camac_dra.tables.slurm import is_sacct, truncation_warning
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import Table, count_rows
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, refuse_doubts
 
@@ -54,9 +53,7 @@ _MAX_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
 _MAX_STEPS = 2_000_000  # that --step may lead to
 _MAX_AGENTS = 100_000
 _BLOCK = 2**14  # rows that are added up at a time, which keeps temporary arrays small
-_MAX_SHEETS = 5  # workbook sheets to try
 _TAIL = 0.1  # of the steps, that may come after the last row
-_ROUNDED = 1e-3  # relative tolerance of a total
 _SEVERAL = 5  # agents needed to suspect that one is an approximate total
 _NEAR = 0.15  # relative tolerance of such a total
 _MAX_FILLED_STEPS = 5  # the longest gap between readings that is forward-filled, in steps
@@ -95,16 +92,10 @@ def read_demand(
 def guess_demand(path: str | Path, columns: Columns, deadlines: Sequence[float] = ()) -> Demand:
     """Return the likeliest reading of a table, whatever its `Demand.doubts`."""
     choice = StepChoice.of(columns.step, deadlines)
-    try:
+    if columns.sheet:
         return _read(path, columns, choice)
-    except TraceError as error:
-        sheets = [] if columns.sheet else sheets_of(Path(path))
-        for sheet in sheets[1:_MAX_SHEETS]:  # the first may be a cover or a summary
-            with suppress(TraceError):
-                return _read(path, replace(columns, sheet=sheet), choice)
-        if len(sheets) > 1:
-            raise TraceError(f"{error}. Use --sheet NAME to select one of {', '.join(sheets)}") from None
-        raise
+    hint = "Use --sheet NAME to select one of"
+    return first_readable(Path(path), lambda sheet: _read(path, replace(columns, sheet=sheet), choice), hint)
 
 
 def _read_long_table(path: str | Path, columns: Columns) -> Table:
@@ -134,7 +125,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     try:
         return _demand_in(table, columns, choice)
     except TraceError as error:
-        raise TraceError("\n".join([*table.doubts, str(error)])) from None
+        table.check_losses(columns.max_dropped)
+        raise TraceError("\n".join(dict.fromkeys([*table.doubts, str(error)]))) from None
 
 
 def _demand_in(table: Table, columns: Columns, choice: StepChoice) -> Demand:
@@ -145,22 +137,22 @@ def _demand_in(table: Table, columns: Columns, choice: StepChoice) -> Demand:
     quotas, parts = _apply_kind_and_quota(roles, table, overrides)
     roles.sessions = choice.made and _are_sessions(roles, overrides)
     rows = usable_rows(roles, table)
-    table.check_losses(columns.max_dropped)
     grid = steps_of(rows, roles, choice, table)
     agents, resources, places = _index_cells(roles, rows)
+    if grid.form is Form.JOBS and not overrides.amounts:
+        _offer_row_count(roles, table, rows.end)
+    _doubt_close_calls(roles, table, resources)
     shape = _count_steps(grid, rows), len(agents), len(resources)
     _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
     amounts, number = _aggregate(grid, rows, places, shape)
     all_names = agents, resources
     wide = roles.agent is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
     if wide and roles.resource is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
-        table.notes += fill_missing(grid, amounts, number)
+        fill_missing(grid, amounts, number, table)
     agents, amounts = _drop_totals(agents, amounts, table.notes)
     if roles.resource is not None:
         resources, amounts = _drop_totals(resources, amounts.swapaxes(1, 2), table.notes)
         amounts = amounts.swapaxes(1, 2)
-    if grid.form is Form.JOBS and not overrides.amounts:
-        _offer_row_count(roles, table, rows.end)
     times = grid.times(len(amounts))
     if grid.dates and roles.when.local and grid.form is Form.STEPS:
         table.notes += even_out_clock_changes(times, grid.seconds, number, amounts)
@@ -193,12 +185,12 @@ def _demand_in(table: Table, columns: Columns, choice: StepChoice) -> Demand:
         *summary(demand, roles, grid.form, rows.end if grid.form in LASTING else ()),
         *table.notes,
     ]
-    _doubt_close_calls(roles, table, demand)
+    table.check_losses(columns.max_dropped)
     demand.doubts = table.doubts
     return demand
 
 
-def _doubt_close_calls(roles: Roles, table: Table, demand: Demand) -> None:
+def _doubt_close_calls(roles: Roles, table: Table, resources: Sequence[str]) -> None:
     """Add a doubt for each role whose runner-up gives another demand.
 
     Another agent or resource column only groups the same demand differently. Nor do other columns matter if
@@ -207,7 +199,7 @@ def _doubt_close_calls(roles: Roles, table: Table, demand: Demand) -> None:
     best, other = ({*option.split(",")} for option in roles.close.get("amount", ("", "")))
     are_columns = not any(name == ROWS or name.partition(":")[0] in AGGREGATIONS for name in best | other)
     is_named = best < other and all(has_topic(name, "core") == (name in best) for name in other)
-    is_clear = are_columns and (is_named or (roles.resource is None and len(demand.resources) > 1))
+    is_clear = are_columns and (is_named or (roles.resource is None and len(resources) > 1))
     for role, values in roles.close.items():
         if role == "time" or (role == "amount" and not is_clear):
             options = " or ".join(f"--{role} {shell.quote(value)}" for value in values)
@@ -399,7 +391,7 @@ def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
     named = [n for n, name in enumerate(agents) if is_total_label(name)]
     totals = amounts.sum(axis=0)  # (N, R)
     others = np.delete(totals, named, axis=0).sum(axis=0)
-    labelled_totals = {n for n in named if np.allclose(totals[n], others, rtol=_ROUNDED)}
+    labelled_totals = {n for n in named if np.allclose(totals[n], others, rtol=ROUNDED_TOTAL)}
     sums = sums_among(np.moveaxis(amounts, 1, 0).reshape(len(agents), -1))
     places = sorted(labelled_totals | {*sums})
     if not 0 < len(places) < len(agents):
@@ -408,7 +400,7 @@ def _drop_totals(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
     notes += [f"{agents[place]!r} is the sum of the others: left out." for place in places]
     for total in (one for one in named if one in sums):
         rest = [n for n in range(len(agents)) if n not in places and n not in sums[total]]
-        if len(rest) == 1 and (amounts[:, rest[0]] <= (1 + _ROUNDED) * amounts[:, total]).all():
+        if len(rest) == 1 and (amounts[:, rest[0]] <= (1 + ROUNDED_TOTAL) * amounts[:, total]).all():
             notes.append(
                 f"{agents[rest[0]]!r} seems to be included in the other parts of {agents[total]!r}: left out."
             )
@@ -437,10 +429,9 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     values = np.nan_to_num(rows.amounts[:, 0])
     if not (lost := values[cut] @ beyond[cut]):
         return []
-    prefix = f"{cut.sum():,} of {len(cut):,} rows {'runs' if cut.sum() == 1 else 'run'} past the final step"
     return [
-        f"{prefix}, so {lost / (values @ rows.durations):.1%} of the demand is cut off. The trace ends with "
-        "the step in which the last row starts."
+        f"{count_rows(cut, 'runs', 'run')} past the final step, so {lost / (values @ rows.durations):.1%} of "
+        "the demand is cut off. The trace ends with the step in which the last row starts."
     ]
 
 

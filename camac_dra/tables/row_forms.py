@@ -15,19 +15,18 @@ import re
 
 import numpy as np
 
-from camac_dra.tables.cells.headings import is_code, is_submission, unit_of_time, unit_time, words
+from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
-from camac_dra.tables.columns import Kind
 from camac_dra.tables.inference.durations import are_held, names_held_units, unit_doubt
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
-from camac_dra.tables.options import ROWS
+from camac_dra.tables.io.files import MAX_STRAY_LINES
 from camac_dra.tables.rows.clock_changes import remove_clock_shifts
-from camac_dra.tables.rows.selection import Rows, held_until_changed
+from camac_dra.tables.rows.selection import Rows, held_until_changed, job_ids
 from camac_dra.tables.step_length import StepChoice, set_step
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import Table, count_rows
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
 
@@ -35,7 +34,6 @@ _MIN_HELD_STEPS = 0.1  # rows without a size are jobs only if they last more tha
 _MAX_SUBSTEPS = 12  # a step is split into at most this many for jobs shorter than a step
 _INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
 _OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
-_MAX_STRAYS = 5  # overdue rows that may still be exceptions
 _YEAR = 365 * DAY
 _MAX_YEARS = 2  # of plain times in seconds; more suggests milliseconds
 _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to 00:14
@@ -57,17 +55,16 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
             "contains dates or times of day. Remove the prefix"
         )
     grid = _infer_grid(rows, roles, table)
-    _set_form(grid, rows, roles, choice, notes)
+    _set_form(grid, rows, roles, choice, table)
     set_step(grid, rows, choice, roles, notes)
     if grid.form is Form.SPREAD:
-        _spread(grid, rows, notes)
+        _spread(grid, rows, table)
     if grid.form in LASTING:
         operands = [name for formula in rows.end for name in re.split(" [-/] ", formula)]  # End - Start
         for name in (*rows.end, *operands, *roles.when.began):
             roles.unused.pop(name, None)
-    if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
-        fall = "falls between two steps and is" if between == 1 else "fall between two steps and are"
-        notes.append(f"{between:,} of {len(rows.times):,} rows {fall} counted in the earlier one.")
+    if grid.form is Form.STEPS and (between := grid.places(rows.times) % 1.0 > 2e-3).any():
+        notes.append(f"{count_rows(between, 'falls', 'fall')} between two steps: counted in the earlier one.")
     if _lack_runtimes(grid, rows, roles, table):
         option = shell.quote(f"sum:{','.join(one.name for one in roles.amounts)}")
         table.doubt(
@@ -81,23 +78,17 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
 def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
     """Return whether the rows request units such as GPUs, without saying for how long."""
     if roles.how or rows.counted or grid.form in LASTING:
-        return False
-    has_job_ids = any(
-        "job" in words(one.name)
-        and one.distinct == len(one.codes)
-        and (is_code(one.name) or one.kind is Kind.NAME)
-        for one in table.columns
-    )
+        return roles.how == "held" and rows.durations is None
+    ids = job_ids(table)
+    is_log = ids is not None and ids.distinct > len(ids.codes) / 2 and "job" in ids.name.casefold()
+    submitted = is_submission(roles.when.names[0])
     if not names_held_units(roles):
-        return (
-            has_job_ids and is_submission(roles.when.names[0]) and rows.durations is None and are_held(roles)
-        )
+        return is_log and (submitted or not roles.counts_rows) and rows.durations is None and are_held(roles)
     begin = roles.when.has_topic("start") and not roles.readings
-    requests = has_job_ids or begin or is_submission(roles.when.names[0])
-    return grid.form is Form.EVENTS or (requests and rows.durations is None)
+    return grid.form is Form.EVENTS or ((is_log or begin or submitted) and rows.durations is None)
 
 
-def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
+def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> None:
     """Revise ``grid.form``, a guess from the rows' times alone, by their amounts and durations."""
     used_up = rows.counted or any(
         column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
@@ -109,12 +100,12 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
         grid.form = Form.EVENTS
     states = rows.durations is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
     if states and (durations := held_until_changed(rows)) is not None:
-        notes.append("Rows record changes: each amount holds until the next row.")
+        table.notes.append("Rows record changes: each amount holds until the next row.")
         grid.form = Form.JOBS
         rows.durations = np.minimum(durations, rows.times.max() + grid.step - rows.times)
     elif rows.durations is not None and grid.form is not Form.LEVELS:
         if are_held(roles) and not rows.sessions:
-            _treat_as_jobs(grid, rows, roles, notes, however_short=choice.made)
+            _treat_as_jobs(grid, rows, roles, table, however_short=choice.made)
         elif _are_spread(grid, rows):
             grid.form = Form.SPREAD
 
@@ -149,7 +140,7 @@ def _infer_grid(rows: Rows, roles: Roles, table: Table) -> Grid:
     return grid
 
 
-def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
+def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, table: Table, *, however_short: bool) -> None:
     """Mark the rows as jobs that occupy resources for their duration, if their durations justify it.
 
     Unless the user passed ``--amount held:...``, rows are no jobs if each lasts one step, or if they are very
@@ -167,8 +158,8 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
         if grid.form is Form.STEPS and np.median(steps) > 0:
             grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
-        rows.durations = _resolve_open_ends(rows, durations, grid.step, notes)
-        _divide_by_runtime(rows, roles, rows.durations * roles.when.unit, notes)
+        rows.durations = _resolve_open_ends(rows, durations, grid.step, table)
+        _divide_by_runtime(rows, roles, rows.durations * roles.when.unit, table.notes)
 
 
 def _divide_by_runtime(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
@@ -192,41 +183,43 @@ def _are_spread(grid: Grid, rows: Rows) -> bool:
     return bool((steps > 1.05).any() or (rows.sessions and np.median(known) < 1.0 - _ONE_STEP))
 
 
-def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
+def _spread(grid: Grid, rows: Rows, table: Table) -> None:
     """Spread the amount in each row, such as kWh, evenly over the time between the row's start and end."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
-    if unknown := int((~np.isfinite(steps)).sum()):
-        end = abridge(map(repr, rows.end), " and ")
-        notes.append(f"Rows without a usable end in {end} ({unknown:,}) are counted at their start time.")
+    _leave_out_endless(rows, ~np.isfinite(steps), np.nansum(rows.amounts, axis=1), table)
     steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
     rows.durations = steps * grid.step
     rows.amounts = rows.amounts / steps[:, None]
 
 
-def _resolve_open_ends(rows: Rows, durations: np.ndarray, step: float, notes: list[str]) -> np.ndarray:
-    """Return each job's duration (J,), filling in the durations of jobs that have no end time.
+def _resolve_open_ends(rows: Rows, durations: np.ndarray, step: float, table: Table) -> np.ndarray:
+    """Return each job's duration (J,). A job without an end runs until the table ends.
 
-    They run until the end of the table. If most would then run much longer than any finished job, all of them
-    count as cancelled.
+    It is unusable if it would then run much longer than any finished job. All such jobs are unusable if most
+    would run longer than nearly all finished ones.
     """
     unknown = np.isnan(durations)
+    table.count_unknown_loss(f"{count_rows(unknown)} no usable duration in {abridge(rows.end)}", unknown)
     running = np.isinf(durations)
-    left = rows.times.max() + step - rows.times
-    overdue = running & (left > _OVERDUE * durations[np.isfinite(durations)].max())
-    cancelled = running & (overdue.sum() > max(_MAX_STRAYS, running.sum() / 2))
-    running &= ~cancelled
+    filled = np.where(running, rows.times.max() + step - rows.times, np.nan_to_num(durations))
+    long, longest = np.quantile(durations[np.isfinite(durations)], [0.99, 1.0])
+    are_missing = (filled[running] > long).sum() > max(MAX_STRAY_LINES, running.sum() / 2)
+    overdue = running & (are_missing | (filled > _OVERDUE * longest))
+    _leave_out_endless(rows, overdue, filled * np.nansum(rows.amounts, axis=1), table)
     for affected, description in (
-        (running, "no end yet: such jobs are assumed to run until the table ends"),
-        (
-            cancelled,
-            "no end, and most should have ended long ago: they are treated as cancelled and add no demand. "
-            f"To count every request instead, pass --amount {ROWS}",
-        ),
+        (running & ~overdue, "no end yet: such jobs are assumed to run until the table ends"),
         (durations == 0.0, "no runtime, like a job that never started: such rows add no demand"),
         (unknown, "a missing or negative duration: such rows add no demand"),
     ):
-        if number := int(affected.sum()):
-            notes.append(
-                f"{number:,} of {len(affected):,} rows {'has' if number == 1 else 'have'} {description}."
-            )
-    return np.where(running, left, np.nan_to_num(durations, posinf=0.0))
+        if affected.any():
+            table.notes.append(f"{count_rows(affected)} {description}.")
+    return np.where(overdue, 0.0, filled)
+
+
+def _leave_out_endless(rows: Rows, endless: np.ndarray, demand: np.ndarray, table: Table) -> None:
+    """Clear the amounts of the ``endless`` rows (J,), and count their ``demand`` (J,) as lost."""
+    if endless.any():
+        problem = f"{count_rows(endless)} no usable end in {abridge(map(repr, rows.end), ' and ')}"
+        table.notes.append(f"{problem}: left out.")
+        table.losses[problem] = demand[endless].sum() / (demand.sum() or 1.0)
+        rows.amounts[endless] = 0.0

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
-import pandas as pd
 
 from camac_dra.tables.cells.headings import has_topic, is_total_label
 from camac_dra.tables.cells.texts import abridge
@@ -41,7 +40,6 @@ class Table:
     doubts: list[str] = field(default_factory=list)  # see `doubt`
     guesses: list[str] = field(default_factory=list)  # doubts about prices that a stored run overlooks
     losses: dict[str, float] = field(default_factory=dict)  # by fault: the share of the demand that it cost
-    timeless: tuple[str, pd.DataFrame] | None = None  # the fault, and the numbers of `records` without a time
 
     @classmethod
     def of(
@@ -49,7 +47,8 @@ class Table:
     ) -> Table:
         """Parse cells into a table.
 
-        Empty rows, Slurm job steps, and rows without a time (such as a row of totals) are dropped.
+        Empty rows and Slurm job steps are dropped. So are rows without a time, such as a row of totals,
+        unless they are `records`.
         """
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be ',' or '.', got {decimal!r}")
@@ -62,22 +61,15 @@ class Table:
         table._note_doubtful_decimals()
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
-            table.notes.append(
-                f"{parts.sum():,} of {len(parts):,} rows are steps of other jobs, and add no work: left out."
-            )
+            table.notes.append(f"{count_rows(parts, 'is a step', 'are steps')} of other jobs: left out.")
             table = table.only(~parts)
         times = [column for column in table.columns if column.kind is Kind.TIME]
-        timeless = (
-            np.all([~np.isfinite(column.rows()) for column in times], axis=0) if times else np.zeros(1, bool)
-        )
-        if not timeless.any() or is_sacct(cells.names):  # a pending job may have no time yet
+        if not times or is_sacct(cells.names):  # a pending job may have no time yet
             return table
         table.check_date_order(times[0])
-        problem = table.leave_out(timeless, "no time in", times[0])
-        if (lost := timeless & table.records()).any():
-            numbers = [one for one in table.columns if one.kind in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH)]
-            values = {one.name: one.rows()[lost] for one in numbers}
-            table.timeless = problem, pd.DataFrame(values, table.lines[lost])
+        if (timeless := np.all([np.isnan(column.rows()) for column in times], axis=0)).any():
+            timeless &= ~table.records()
+            table.leave_out(timeless, "no time in", times[0])
         return table.only(~timeless)
 
     def records(self) -> np.ndarray:
@@ -191,20 +183,18 @@ class Table:
         This method only describes the rows, and returns that description; the caller removes them. If each
         row's demand (J,) is given, their share of it goes into `losses`.
 
-        Raises:
-            TraceError: the fraction of unusable rows exceeds ``most``. If ``option`` names a command-line
-                option, the error message suggests using it to choose another column.
+        A larger share of the rows than ``most`` is a `doubt`, which suggests ``option`` for another column.
         """
-        if not (number := int(np.count_nonzero(wrong))):
+        if not wrong.any():
             return ""
         row = int(wrong.argmax())
-        have = "has" if number == 1 else "have"
         cell = f" ({str(column.texts[int(column.codes[row])])!r})" if column.codes[row] >= 0 else ""
-        problem = f"{number:,} of {len(wrong):,} rows {have} {what} {column.name!r}, such as "
-        problem += f"{self.place_of(int(self.lines[row]))}{cell}"
-        if number > most * len(wrong):
+        place = self.place_of(int(self.lines[row]))
+        problem = f"{count_rows(wrong)} {what} {column.name!r}, such as {place}{cell}"
+        if wrong.mean() > most:
             hint = f". If that is the wrong column, pass {option}" * bool(option)
-            raise TraceError(f"{self.name}: has too many unusable rows: {problem}{hint}")
+            self.doubt(f"has too many unusable rows: {problem}{hint}")
+            return ""
         self.notes.append(f"{problem}: left out.")
         if row_demand is not None:
             self.losses[problem] = row_demand[wrong].sum() / (row_demand.sum() or 1.0)
@@ -212,7 +202,7 @@ class Table:
 
     def count_unknown_loss(self, problem: str, wrong: np.ndarray, weight: float = 1.0) -> None:
         """Add the share of the rows (J,) whose demand is unknown to `losses`, unless they are very few."""
-        if np.count_nonzero(wrong) > MAX_STRAY_LINES:
+        if problem and np.count_nonzero(wrong) > MAX_STRAY_LINES:
             self.losses[problem] = weight * float(wrong.mean())
 
     def check_losses(self, limit: float | None) -> None:
@@ -223,6 +213,11 @@ class Table:
             faults = "; ".join(fault for fault, share in self.losses.items() if share)
             remedy = f"Correct them, or pass --max_dropped {np.ceil(lost):g} to leave them out"
             self.doubt(f"{faults}. That is about {lost:.1f}% of the demand. {remedy}")
+
+
+def count_rows(marked: np.ndarray, singular: str = "has", plural: str = "have") -> str:
+    """Count the rows of a mask (J,), as in "3 of 400 rows have"."""
+    return f"{marked.sum():,} of {len(marked):,} rows {singular if marked.sum() == 1 else plural}"
 
 
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:

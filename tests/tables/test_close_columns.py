@@ -35,7 +35,7 @@ def sites(*names: str) -> pd.DataFrame:
 def test_summary_names_the_end_or_duration_column(tmp_path: Path) -> None:
     table = jobs().assign(cpus=counts(most=9))
     assert demand_of(tmp_path, table).notes[0].endswith("; rows end at end")
-    table = table.drop(columns="end").assign(runtime=9 * counts())
+    table = table.drop(columns="end").assign(runtime=900 * counts(most=9))
     assert demand_of(tmp_path, table).notes[0].endswith("; rows last for runtime")
 
 

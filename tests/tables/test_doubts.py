@@ -256,3 +256,128 @@ def test_jobs_in_local_time_are_not_matched_to_prices_in_utc(capsys: pytest.Capt
     assert main(command) == 2
     assert "--timezone UTC" in capsys.readouterr().err
     assert main([*command, "--timezone", "UTC"]) == 0
+
+
+def timed_jobs() -> pd.DataFrame:
+    return jobs().assign(runtime_hours=np.arange(600) % 7 + 1)
+
+
+def work(table: pd.DataFrame, **options: Any) -> float:
+    """Return the GPU-hours of a job log."""
+    log = read(table, **options).jobs
+    assert log is not None
+    return float(log.size @ log.runtime / 3600)
+
+
+def test_runtimes_of_days_may_be_minutes() -> None:
+    table = jobs().assign(runtime=np.random.default_rng(1).lognormal(8.0, 1.0, 600).round())
+    with pytest.raises(TraceError, match="'runtime' has no time unit"):
+        read(table)
+    assert work(table, time="minutes:submit_time") == pytest.approx(table["gpus"] @ table["runtime"] / 60)
+
+
+@pytest.mark.parametrize("heading", ["GPU-Anzahl", "Anzahl Kerne", "GPU quantity", "cpu_units"])
+def test_counted_gpus_are_held(heading: str) -> None:
+    table = timed_jobs().rename(columns={"gpus": heading})
+    assert work(table) == table[heading] @ table["runtime_hours"]
+    with pytest.raises(TraceError, match="runtime or end"):
+        read(table.drop(columns="runtime_hours"))
+
+
+@pytest.mark.parametrize("missing", [slice(5, None, 3), slice(5, 20, 5)], ids=["many", "three"])
+def test_jobs_whose_end_is_missing_do_not_run_for_weeks(missing: slice) -> None:
+    table = timed_jobs()
+    table["end_time"] = table["submit_time"] + pd.to_timedelta(hours := table.pop("runtime_hours"), unit="h")
+    table.loc[missing, "end_time"] = None
+    with pytest.raises(TraceError, match="no usable end in 'end_time'"):
+        read(table)
+    assert work(table, max_dropped=100) == table["gpus"] @ hours.where(table["end_time"].notna(), 0)
+
+
+def test_spare_rows_are_no_loss_but_blanks_in_a_busy_column_are() -> None:
+    table = daily()
+    table.loc[240:, "gpu_hours"] = None
+    assert read(table).amounts.sum() == table["gpu_hours"].sum()
+    wide = daily().pivot_table("gpu_hours", "date", "team").reset_index()
+    wide.loc[1::3, "ml"] = None
+    with pytest.raises(TraceError, match="33 of 100 rows have no amount"):
+        read(wide)
+
+
+def test_a_placeholder_is_no_demand() -> None:
+    table = daily()
+    table.loc[50, "gpu_hours"] = 99_999
+    assert read(table).amounts.sum() == table["gpu_hours"].sum() - 99_999
+
+
+def test_a_job_that_is_listed_again_counts_once() -> None:
+    table = timed_jobs()
+    expected = table["gpus"] @ table["runtime_hours"]
+    assert work(pd.concat([table, table[300:]])) == expected
+    with_earlier_export = pd.concat([table[300:].assign(runtime_hours=0.5), table])
+    with pytest.raises(TraceError, match=r"300 of 900 rows .* the same 'job_id'"):
+        read(with_earlier_export)
+    assert work(with_earlier_export, max_dropped=10) == expected
+
+
+def test_tasks_and_later_runs_of_a_job_all_count() -> None:
+    table = timed_jobs()
+    expected = table["gpus"] @ table["runtime_hours"]
+    assert work(table.assign(job_id=table["job_id"] // 2)) == pytest.approx(expected)
+    assert work(pd.concat([table.assign(task_id=task) for task in (1, 2)]), agent="team") == 2 * expected
+
+
+@pytest.mark.parametrize(
+    ("heading", "column", "cells"),
+    [
+        ("energy", "unit", ["kWh", "kWh", "MWh"]),
+        ("energy", "unit", ["kWh", "MWh"]),
+        ("cost", "currency", ["EUR", "USD"]),
+        ("energy", "energy", ["50 kW", "70 kWh"]),
+    ],
+)
+def test_one_resource_has_one_unit(heading: str, column: str, cells: list[str]) -> None:
+    table = daily().rename(columns={"gpu_hours": heading}).assign(**{column: np.resize(cells, 300)})
+    with pytest.raises(TraceError, match=f"'{column}' mixes the units"):
+        read(table)
+
+
+def test_two_resources_may_have_two_units() -> None:
+    table = daily().rename(columns={"gpu_hours": "usage"})
+    assert read(pd.concat([table.assign(unit=unit) for unit in ("kWh", "m3")])).resources == ["kWh", "m3"]
+
+
+def hourly_prices() -> pd.DataFrame:
+    return pd.DataFrame({"time": pd.date_range(START, periods=100, freq="h"), "price": 20.5 + np.arange(100)})
+
+
+@pytest.mark.parametrize(
+    ("cell", "is_price"), [(-9999, False), (-999.9, False), (99_999, False), (-998, True)]
+)
+def test_a_placeholder_is_no_price(cell: float, is_price: bool) -> None:
+    table = hourly_prices()
+    table.loc[7, "price"] = cell
+    table.to_csv("p.csv", index=False)
+    expected = table["price"] if is_price else table["price"].drop(7)
+    assert read_prices(PriceOptions("p.csv"), ["gpus"]).series[0].values.tolist() == expected.tolist()
+
+
+def test_all_doubts_about_prices_come_at_once() -> None:
+    table = hourly_prices().rename(columns={"time": "Time (UTC)", "price": "spot price"})
+    table = table.assign(**{"net price": 3, "unit": ["EUR/MWh", "ct/kWh"] * 50})
+    pd.concat([table.assign(node="a"), table.assign(node="b", **{"spot price": 1})]).to_csv(
+        "p.csv", index=False
+    )
+    with pytest.raises(TraceError, match="--price_column") as refusal:
+        read_prices(PriceOptions("p.csv", needs_region=True), ["gpus"])
+    for remedy in ("--price_node a", "--timezone", "mixes the units EUR/MWh, ct/kWh"):
+        assert remedy in str(refusal.value)
+
+
+def test_many_unusable_rows_and_too_few_steps_hide_no_other_doubt() -> None:
+    table = daily()[:45].assign(unit=["kWh", "kWh", "MWh"] * 15)
+    table.loc[::4, "team"] = ""
+    with pytest.raises(
+        TraceError, match=r"(?s)mixes the units.*too many unusable rows.*at least 20 time steps"
+    ):
+        read(table)

@@ -150,9 +150,9 @@ def test_energy_is_spread_between_the_start_and_end_columns_named_by_the_time_op
     ends[10] = pd.NaT
     table = {"plugin": HOURS[::8], "plugout": ends, "kWh": 10}
     demand = demand_of(tmp_path, table, time="plugin,plugout")
-    assert demand.amounts.ravel()[[0, 1, 2, 10, 11]] == pytest.approx([5, 10, 10, 15, 5], abs=0.01)
-    assert demand.amounts.sum() == pytest.approx(500, abs=0.01)
-    assert "Rows without a usable end in 'plugout' (1) are counted at their start time." in demand.notes
+    assert demand.amounts.ravel()[[0, 1, 2, 10, 11]] == pytest.approx([5, 10, 10, 5, 5], abs=0.01)
+    assert demand.amounts.sum() == pytest.approx(490, abs=0.01)
+    assert "1 of 50 rows has no usable end in 'plugout': left out." in demand.notes
 
 
 def test_summary_reports_an_unusable_column_in_the_time_option(tmp_path: Path) -> None:
@@ -203,14 +203,13 @@ def test_summary_says_whether_empty_cells_count_as_missing_readings_or_as_zero_d
     assert "200 of 1,200 cells have no amount: treated as zero demand" in notes_of(demand)
 
 
-def test_old_rows_without_an_end_time_are_treated_as_cancelled(tmp_path: Path) -> None:
+def test_old_rows_without_an_end_time_are_left_out_only_on_request(tmp_path: Path) -> None:
     ends = (event_times() + pd.to_timedelta(60 + counts(most=60), unit="min")).where(np.arange(400) % 2 == 0)
     table = {"start": event_times(), "end": ends, "zone": np.array(["a", "b"])[counts(seed=3) % 2]}
-    demand = demand_of(tmp_path, table)
+    demand = doubtful_demand("200 of 400 rows have no usable end", tmp_path, table)
     assert demand.amounts.sum() == pytest.approx(
         (ends - event_times()).total_seconds().dropna().to_numpy().sum() / 3600
     )
-    assert "200 of 400 rows have no end, and most should have ended long ago" in notes_of(demand)
     assert demand_of(tmp_path, table, amount="rows").amounts.sum() == 400
 
 
@@ -231,7 +230,7 @@ def test_free_prefix_computes_demand_as_capacity_minus_free_units(tmp_path: Path
     limited = spaces | {"capacity": [900, 950] * 400}
     assert doubtful_demand("amount is ambiguous", tmp_path, limited).close == {"amount": ("fs", "free:fs")}
     assert demand_of(tmp_path, limited, amount="free:fs").amounts.sum() == 1850 * 400 - counts(800).sum()
-    with pytest.raises(TraceError, match=r"--amount free: no capacity .* one column of free units"):
+    with pytest.raises(TraceError, match="no column has the capacity"):
         demand_of(tmp_path, spaces, amount="free:fs")
 
 

@@ -72,7 +72,8 @@ def test_any_export_of_a_clock_change_gives_the_same_prices(seed: int) -> None:
     table = read(rows[:: rng.choice([1, -1])], node="North")
 
     unix = np.array([time.timestamp() for time in starts])
-    np.testing.assert_array_equal(table.mean_prices(table.series[0], unix, seconds), prices)
+    expected = np.where(prices == 1e18, np.nan, prices)
+    np.testing.assert_array_equal(table.mean_prices(table.series[0], unix, seconds), expected)
 
 
 @pytest.mark.slow

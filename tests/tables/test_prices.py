@@ -234,7 +234,7 @@ def test_price_column_is_chosen_for_each_resource(
         (["date,price", "01/03/2024,1", "02/04/2024,2"], "--price_time dmy:date"),
         (
             ["day,price", "Mon-Fri,1", "weekend,2", "holiday,3"],
-            "line 4: 'day' must contain days .* 'holiday'",
+            "no days .* in 'day', such as line 4 .'holiday'",
         ),
         (["hour,price", "0,low", "12,high"], "no numeric price column"),
     ],

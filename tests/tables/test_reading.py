@@ -446,7 +446,7 @@ def test_row_between_two_steps_is_counted_in_the_earlier_one(tmp_path: Path) -> 
     rows = [f"{4.3 if step == 4 else step},{step % 7}" for step in range(130)]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts[:, 0, 0].tolist() == [step % 7 for step in range(130)]
-    assert "1 of 130 rows falls between two steps and is counted in the earlier one." in demand.notes
+    assert "1 of 130 rows falls between two steps: counted in the earlier one." in demand.notes
 
 
 @pytest.mark.parametrize(

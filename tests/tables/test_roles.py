@@ -191,7 +191,7 @@ def test_prefix_of_the_time_option_selects_day_first_or_month_first_dates(
             {"time": "time", "agent": "time"},
             r"--time cannot use column 'time'.* not be used by another option",
         ),
-        ({"amount": "held:cpus"}, "no end time or duration column was found. '--amount held:COLUMN' needs"),
+        ({"amount": "held:cpus"}, "no column gives their runtime or end"),
     ],
 )
 def test_column_option_that_does_not_fit_the_table_is_rejected(

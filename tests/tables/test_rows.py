@@ -100,9 +100,9 @@ def test_labels_such_as_low_and_high_are_not_read_as_agents(tmp_path: Path) -> N
 def test_jobs_without_an_end_run_until_the_table_ends(tmp_path: Path) -> None:
     ends = pd.Series(HOURS[::3] + pd.Timedelta(hours=3))
     ends[1::2] += pd.Timedelta(hours=3)
-    ends[100], ends[7] = pd.NaT, ends[0]
+    ends[130], ends[7] = pd.NaT, ends[0]
     demand = demand_of(tmp_path, jobs(ends))
-    assert demand.amounts[120:134, 0, 0].tolist() == [6.0, 4.0] * 7
+    assert demand.amounts[128:134, 0, 0].tolist() == [4.0, 2.0, 4.0, 4.0, 6.0, 4.0]
     assert "1 of 134 rows has no end yet: such jobs are assumed to run until the table ends." in demand.notes
     assert "1 of 134 rows has a missing or negative duration: such rows add no demand." in demand.notes
     assert "not used" not in "\n".join(demand.notes)
@@ -291,7 +291,7 @@ def test_duplicate_rows_count_once(tmp_path: Path) -> None:
     again = table[::7]
     demand = demand_of(tmp_path, pd.concat([table, again]).sort_values("time"))
     assert demand.amounts[:, 0, 0].tolist() == table["traffic"].tolist()
-    assert f"{len(again)} of {400 + len(again)} rows are duplicates of other rows: left out." in demand.notes
+    assert f"{len(again)} of {400 + len(again)} rows repeat other rows: left out." in demand.notes
 
 
 def test_agent_id_column_with_values_1_to_24_is_read_as_agents_rather_than_hours(tmp_path: Path) -> None:
@@ -469,9 +469,7 @@ def test_store_ids_written_as_integer_and_as_float_are_the_same_agent(tmp_path: 
     assert demand_of(tmp_path, table, kind="jobs").agents == ["1 / small", "2 / small"]
 
 
-def test_rows_without_an_amount_are_left_out_with_a_note(tmp_path: Path) -> None:
+def test_many_rows_without_an_amount_are_a_doubt(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "team": [*"ab"] * 400, "kWh": [1, 2, 3, None] * 200})
-    assert (
-        "200 of 800 rows have no amount in 'kWh', such as line 5: left out."
-        in demand_of(tmp_path, table).notes
-    )
+    demand = doubtful_demand("200 of 800 rows have no amount in 'kWh', such as line 5", tmp_path, table)
+    assert demand.amounts.sum() == 1200

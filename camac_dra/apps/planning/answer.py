@@ -18,7 +18,6 @@ from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
 
-_HOURS_A_YEAR = 8_760
 _DEFAULT_GROWTH = 10.0  # default demand growth, in per cent
 _REDUCED_FRACTION = 0.99  # fraction of the required capacity
 _COST_GRID_POINTS = 100  # capacities evaluated in the search for the cheapest
@@ -177,7 +176,7 @@ def _billing_periods_per_year(case: Case, resource: str, question: Question) -> 
     """
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
-        return _HOURS_A_YEAR
+        return YEAR / HOUR
     if unit.measure is Measure.MONEY:
         raise ConfigurationError(
             f"--cost: does not apply, because {unit.name!r} is already an amount of money. Omit --cost, or "

@@ -61,7 +61,9 @@ def words(name: str) -> tuple[str, ...]:
     name = unicodedata.normalize("NFKD", _HELD.sub(r"\1", _RATE.sub("", name)))
     plain = unicodedata.normalize("NFC", "".join(sign for sign in name if not unicodedata.combining(sign)))
     found = re.findall(r"\bm3|co2|[a-z]\d+|[^\W\d_]+|[$€£%°]", re.sub(CAPITAL, " ", plain).casefold())
-    return tuple(part for word in found for part in _split_compound(word) or [word])
+    parts = [part for word in found for part in _split_compound(word) or [word]]
+    is_held = any(_has_topic(word, "held") for word in parts)  # the GPUs of "GPU-Anzahl" are not used up
+    return tuple("count" if is_held and _has_topic(word, "count") else word for word in parts)
 
 
 def _split_compound(word: str) -> list[str]:

@@ -11,7 +11,7 @@ word also matches two adjacent words of a heading: "checkin" matches "check in".
 # Resources that a job holds from start to end.
 _HELD = """*cpu *cpus *gpu *gpus tpu tpus core cores millicores processors procs tasks ntasks workers nodes
     nnodes slots mem *memory *mem ram rss resources machines servers instances replicas pods licen*es seats
-    rooms beds betten* camas lits leitos letti"""
+    kerne knoten grafikkarten rooms beds betten* camas lits leitos letti"""
 _PIECES = """quantit* quantidad* qty qtd qte qtde qta cantidad* cantitate* kuantitas *menge* ilosc* sztuk*
     mnozstv* mennyiseg* kolicina hoeveelheid jumlah adet miktar* количество кількість sold vendu*
     vendid* verkauft* absatz units unidades stuck pieces *数量"""
@@ -51,6 +51,7 @@ WORDS = {
     "value": """value values val valor valeur valore wert waarde varde wartosc значение y n amount amounts
         reading* stand total totals actual*""",
     "pieces": _PIECES,
+    "count": "anzahl aantal antal quantit* quantidad* qty cantidad* menge units stuck",
     "sales": _SALES,
     # Explicit words for demand or usage, as opposed to words that only name a unit or an object.
     "core": f"""{_HELD} sold vendu* vendid* demand* *bedarf* {_CONSUMPTION}

@@ -25,9 +25,8 @@ _MIN_FILLED = 0.8  # share of the rows that must have a duration
 _MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
 _ONE_GAP = 0.1  # relative tolerance for a duration that equals the gap between rows
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
-_MAX_MINUTES = 14 * 24 * 60  # two weeks
-_MAX_LONG_SHARE = 0.01  # of plain durations beyond that; if more are, they are seconds
-_MAX_USUAL = 30 * DAY  # a larger median is unlikely to be in seconds
+_MAX_LONG_SHARE = 0.01  # of plain durations that would exceed a month as minutes; with more, they are seconds
+_MONTH = 30 * DAY  # a larger median is unlikely to be in seconds
 _SLURM_LENGTH = "Elapsed|CPUTime|Suspended|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
@@ -77,7 +76,8 @@ def infer_durations(roles: Roles, table: Table) -> tuple[np.ndarray | None, Sequ
     if lengths:
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
-        is_plain = column.kind is Kind.NUMBER and not (roles.unit or unit_of_time(column.name, 0.0))
+        has_unit = roles.unit or unit_of_time(column.name, 0.0) or column.name == "ElapsedRaw"  # sacct(1)
+        is_plain = column.kind is Kind.NUMBER and not has_unit
         if is_plain and when.dates and (in_days or _may_not_be_seconds(column.rows())):
             table.doubt(unit_doubt(column.name, when.names))
         seconds = in_seconds(column, roles.unit or (DAY if in_days else when.unit))
@@ -94,8 +94,9 @@ def unit_doubt(name: str, time_columns: Sequence[str]) -> str:
 def _may_not_be_seconds(durations: np.ndarray) -> bool:
     """Return whether durations (J,) may be minutes, despite a few long ones, or milliseconds."""
     strays = max(MAX_STRAY_LINES, _MAX_LONG_SHARE * len(durations))
-    usual = np.nanmedian(durations)
-    return bool(usual > _MAX_USUAL or (usual <= DAY / 60.0 and (durations > _MAX_MINUTES).sum() <= strays))
+    is_round = not np.nansum(durations % 900.0)  # as seconds, all are whole quarters of an hour
+    is_short = (60.0 * durations > _MONTH).sum() <= strays
+    return bool(np.nanmedian(durations) > _MONTH or (is_short and not is_round))
 
 
 def time_limit(

@@ -86,7 +86,7 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     """Infer the roles that the user has not set.
 
     Raises:
-        TraceError: no column has usable times, or the apparent amount column is often negative.
+        TraceError: no column has usable times.
     """
     when = _choose_time(table, overrides)
     roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
@@ -157,7 +157,7 @@ def _apply_to_table(
     }
     first = roles.amounts[0]
     if overrides.how == FREE or (not overrides.amounts and roles.unused.get(first.name) == SPARE.why):
-        _subtract_from_capacity(roles, table, required=overrides.how == FREE)
+        _subtract_from_capacity(roles, table)
     elif not overrides.amounts and roles.readings and by_heading(first) == UNKNOWN:
         limit = _find_capacity(roles, table)
         if limit is not None and limit.has_topic("limit"):  # nothing says whether units are in use or free
@@ -349,11 +349,11 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
 def _implicit_amounts(
     table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts
 ) -> Column:
-    """Return 1 per row, or 0 where a switch is off; raise `TraceError` if amounts are often negative."""
+    """Return 1 per row, or 0 where a switch is off. Amounts that are often negative are a doubt."""
     negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.has_topic("quantity")]
     if negative and not overrides.amounts:
-        raise TraceError(
-            f"{table.name}: column {negative[0].name!r} has too many negative values to be the demand. Pass "
+        table.doubt(
+            f"column {negative[0].name!r} has too many negative values to be the demand. Pass "
             f"--amount COLUMN to use another column, or --amount {ROWS} to count rows"
         )
     for column in () if overrides.amounts else columns:
@@ -394,23 +394,15 @@ def _find_capacity(roles: Roles, table: Table) -> Column | None:
     return None
 
 
-def _subtract_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
-    """Convert free units to units in use; raise `TraceError` if a ``required`` capacity is missing."""
+def _subtract_from_capacity(roles: Roles, table: Table) -> None:
+    """Convert free units to units in use, or add a doubt if the capacity is missing."""
     free = roles.amounts[0]
     if (limit := _find_capacity(roles, table)) is not None:
         _use_difference(roles, limit, free)
-    elif required:
-        rule = (
-            "Demand is calculated as capacity minus free units. The table needs one column of free units "
-            "and one column with the larger total, named for example 'capacity' or 'total'"
-        )
-        raise TraceError(
-            f"{table.name}: --amount {FREE}: no capacity column was found for {free.name!r}. {rule}"
-        )
     else:
         table.doubt(
-            f"{free.name!r} seems to count free units, and no column has the capacity. Add one, or pass "
-            f"--amount {shell.quote(free.name)} if it is the demand"
+            f"{free.name!r} seems to count free units, and no column has the capacity. Add one, named "
+            f"'capacity' or 'total', or pass --amount {shell.quote(free.name)} if it is the demand"
         )
 
 

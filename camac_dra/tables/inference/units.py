@@ -2,17 +2,21 @@
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
 
-from camac_dra.tables.cells.headings import has_topic, rate, unit_time, words
+import numpy as np
+
+from camac_dra.tables.cells.headings import has_topic, is_about, rate, unit_time, words
+from camac_dra.tables.cells.texts import abridge, parts, share
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.columns import Column
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import Form
 from camac_dra.tables.options import ROWS
+from camac_dra.tables.table import Table
 
 _KILOWATT_HOURS = {"k": 1.0, "m": 1e3, "g": 1e6}  # by the prefix of Wh
 _PREFIXED_ENERGY = re.compile(
@@ -20,6 +24,10 @@ _PREFIXED_ENERGY = re.compile(
 )
 # In addition to the vocabulary's "consumed" topic
 _USED_UP = {"energy", "hours", "hrs", "minutes", "requests", "credits", "su", "sus"}
+_CURRENCY = "EUR|USD|GBP|CHF|[$€£]"
+_UNIT_IN_CELL = f"(?P<unit>Wh?|B|{_CURRENCY})"
+_PRICE_UNIT = f"(?i)^(?P<unit>{_CURRENCY}|ct|.+/[km]wh)$"
+_ANY_UNIT = r"(?i)^(?P<unit>[kmgt]?(?:wh?|i?b)|m3|l|kg|therms?|h|hours?|min|minutes?|s|seconds?)$"
 POWER = "kW"
 UNITS = "units"  # the resource of a table whose columns are agents
 
@@ -85,6 +93,23 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
     if form is Form.JOBS:  # GPU-hours were divided by the runtime
         return [Unit((unit_time(name) or (name,))[0], measure) for name in names]
     return [unit(name, [name]) for name in names]
+
+
+def mixed_units(table: Table, amounts: Column, resource: Column | None = None) -> Iterator[str]:
+    """Yield a doubt for each column whose cells give the amounts of one resource several units."""
+    for column in table.columns:
+        is_named = is_about(column.name, "unit") and not amounts.has_topic("money")
+        for pattern in (
+            [_UNIT_IN_CELL] if column.name == amounts.name else [_PRICE_UNIT] + [_ANY_UNIT] * is_named
+        ):
+            if share(column.texts, pattern):
+                units = parts(column.texts, pattern)["unit"].reindex(column.codes).replace("", None)
+                series = resource.codes if resource else np.zeros(len(units))
+                if column is resource:  # kWh and m3 are two resources, but kWh and MWh are not
+                    series = units.str.lower().str.lstrip("kmgt").to_numpy()
+                for names in units.groupby(series).agg(lambda own: sorted({*own.dropna()})):
+                    if len(names) > 1:
+                        yield f"{column.name!r} mixes the units {abridge(names)}. Convert the rows to one"
 
 
 def adds_up(heading: str) -> bool:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 # The number of columns is checked on the start of the file, before parsing.
 _HEAD_BYTES = 2**24
 _HEAD_LINES = 20
+_MAX_SHEETS = 5  # workbook sheets to try
 _MAX_RAGGED_SHARE = 0.2  # of the lines, with the wrong number of cells
 MAX_STRAY_LINES = 2  # unreadable lines that any table may have; more have a common cause
 _CHUNK = 2**20  # bytes
@@ -88,14 +90,23 @@ def read_cells(path: Path, sheet: str | None = None, *, choice: SeriesChoice | N
     return _parse_delimited(name, text, layout, notes)
 
 
-def sheets_of(path: Path) -> list[str]:
-    """Return the sheet names of a workbook, or an empty list for other files.
+def first_readable[Result](path: Path, read: Callable[[str | None], Result], hint: str = "") -> Result:
+    """Return ``read(None)``, or else ``read(sheet)`` for a later sheet, since the first may be a cover.
 
     Raises:
-        TraceError: the file is unreadable or too large.
+        TraceError: that of the first sheet. If there are others, it ends with ``hint`` and their names.
     """
-    raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
-    return sheet_names(str(path), raw) if is_workbook(raw) else []
+    try:
+        return read(None)
+    except TraceError as error:
+        raw = b"".join(unpacked(path, MAX_BYTES)) if path.suffix.lower().startswith(".xls") else b""
+        sheets = sheet_names(str(path), raw) if is_workbook(raw) else []
+        for sheet in sheets[1:_MAX_SHEETS]:
+            with suppress(TraceError):
+                return read(sheet)
+        if hint and len(sheets) > 1:
+            raise TraceError(f"{error}. {hint} {', '.join(sheets)}") from None
+        raise
 
 
 def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:

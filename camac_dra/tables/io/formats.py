@@ -30,7 +30,7 @@ _SWF_PARTIAL = (2, 3, 4)  # statuses of the parts of a preempted job
 _YEAR_2100 = 4_102_444_800  # seconds since 1970
 _ZONED_YEARS = np.datetime64("0002"), np.datetime64("9999")  # beyond them, local dates may overflow
 # The fields that are read from Grid Engine's accounting files, by position.
-_GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
+_GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_seconds", 34: "slots"}
 # A task of a parallel job runs on the job's slots. Its pe_taskid looks like 1.node7 instead of NONE.
 _GRID_ENGINE_TASK = rb"(?m)^(?:[^:\n]*:){41}\d+\.[a-zA-Z].*"
 _PBS_RECORD = (
@@ -251,7 +251,7 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
             f"{name}: this Torque or PBS accounting file has no finished job (E record) with a CPU count. "
             f"The count must be in the field {fields}"
         )
-    frame = pd.DataFrame(jobs, columns=["user", "submit_time", "run_time", "slots"])
+    frame = pd.DataFrame(jobs, columns=["user", "submit_time", "run_seconds", "slots"])
     return _as_texts(pa.Table.from_pandas(frame, preserve_index=False))
 
 

@@ -15,16 +15,14 @@ from camac_dra.tables.cells.timestamps import DAY, HOUR, seconds_of
 from camac_dra.tables.cells.zones import offset_zone
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.steps import format_step
-from camac_dra.tables.prices.series import MONDAY, PriceSeries, PriceTable, spread_of
+from camac_dra.tables.prices.series import MONDAY, TINY, PriceSeries, PriceTable
 from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
 from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.utils.errors import TraceError
 
 MAX_GAP = DAY  # the longest gap in the prices that is filled, in seconds
 MAX_MISSING = 0.1  # the largest share of the demand's time that is filled
-_ABSURD_SPREADS = 10_000.0  # from the median; a market's price cap is some hundreds of spreads away
 _DIGITS = 12  # significant digits of a price; the rest is rounding error
-_TINY = 1e-6  # of a step
 
 
 @dataclass(frozen=True)
@@ -49,12 +47,10 @@ class Prices:
         table = self._table
         steps = self._steps.with_margin(margin)
         index = [resource in series.resources for series in table.series].index(True)
-        values = steps.means(table, _without_absurd(table.series[index], []))
+        values = steps.means(table, table.series[index])
         first = margin + self.first_step
         values[first : first + len(self.values)] = self.values[:, self.resources.index(resource)]
-        if not table.forecasts:
-            return values, None
-        return values, steps.means(table, _without_absurd(table.forecasts[index], []))
+        return values, steps.means(table, table.forecasts[index]) if table.forecasts else None
 
     def trace(self, times: list[str]) -> pd.DataFrame:
         """Return the rows of the price trace, given the timestamps (T,) of the steps."""
@@ -133,7 +129,6 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
     by_resource = dict[str, np.ndarray]()
     summaries = []
     for written, series in zip(table.series, source.series, strict=True):
-        series = _without_absurd(series, notes)
         _check_coverage(
             steps.coverage(source, series), demand, table.name, _format_period(table, written), notes
         )
@@ -150,7 +145,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         notes.append(f"These resources have no price, and cost nothing: {abridge(free)}.")
     if not np.ptp(values[first:], axis=0).any():
         notes.append("The price is the same in every step, so waiting saves nothing.")
-    forecasts = _align_forecasts(source, steps, notes)[first:] if source.forecasts else None
+    forecasts = _align_forecasts(source, steps)[first:] if source.forecasts else None
     return Prices(
         first_step=first,
         resources=list(by_resource),
@@ -181,7 +176,6 @@ def prices_at(
         TraceError: too many of the needed times have no price.
     """
     period = _format_period(table, series)
-    series = _without_absurd(series, notes)
     values = table.mean_prices(series, times, 1.0)
     if table.dated and (needed & ((times < series.starts[0]) | (times >= series.ends[-1]))).any():
         table = _as_tariff(replace(table, series=[series]), zone)
@@ -202,11 +196,11 @@ def prices_at(
     return np.where(np.isnan(values), series.values[previous], values)
 
 
-def _align_forecasts(table: PriceTable, steps: _Steps, notes: list[str]) -> np.ndarray:
+def _align_forecasts(table: PriceTable, steps: _Steps) -> np.ndarray:
     """Return the forecasts (T, R), with NaN in their gaps; raise `TraceError` if there are none."""
     columns = []
     for series in table.forecasts:
-        means = steps.means(table, _without_absurd(series, notes))
+        means = steps.means(table, series)
         if np.isnan(means).all():
             raise TraceError(f"{table.name}: {series.name!r} has no forecast for the demand's period")
         columns += [means] * len(series.resources)
@@ -242,17 +236,6 @@ def _demand_steps(demand: Demand, table: PriceTable, local: tzinfo | None, notes
         )
     notes.append("The demand has no dates: its time 0 is assumed to be a Monday at 00:00.")
     return _Steps(MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
-
-
-def _without_absurd(series: PriceSeries, notes: list[str]) -> PriceSeries:
-    """Drop values, such as 1e20, that can only be errors or placeholders."""
-    absurd = np.abs(series.values - np.median(series.values)) > _ABSURD_SPREADS * spread_of(series.values)
-    if absurd.any():
-        notes.append(
-            f"Absurd values in {series.name!r} ({absurd.sum():,}, such as {series.values[absurd][0]:g}) "
-            "count as missing."
-        )
-    return series.take(~absurd)
 
 
 def _summarize(
@@ -344,13 +327,13 @@ def _shift_to_priced_year(table: PriceTable, steps: _Steps, notes: list[str]) ->
 
 def _can_fill(covered: np.ndarray, step_seconds: float) -> bool:
     """Return whether the gaps are few and short enough to fill, given each step's coverage (T,)."""
-    few = 1.0 - covered.mean() <= MAX_MISSING + _TINY
+    few = 1.0 - covered.mean() <= MAX_MISSING + TINY
     return bool(few and _longest_gap(covered)[1] * step_seconds <= MAX_GAP)
 
 
 def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
     """Return the start and length of the longest run without a price, from each step's priced share (T,)."""
-    edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= _TINY, [False]])))
+    edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= TINY, [False]])))
     if not len(edges):
         return 0, 0
     lengths = edges[1::2] - edges[::2]
@@ -373,12 +356,12 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
             f"missing for at most {MAX_MISSING:.0%} of the time, and for at most one day in a row. Export "
             "prices for the demand's dates, or for one whole day or week"
         )
-    if empty := int((covered <= _TINY).sum()):
+    if empty := int((covered <= TINY).sum()):
         notes.append(
             f"Steps without a price ({empty:,} of {len(covered):,}) keep the last price, if any. The "
             f"longest gap has {length:,} of them and begins at {start}."
         )
-    if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
+    if partly := int(((covered > TINY) & (covered < 1.0 - TINY)).sum()):
         notes.append(
             f"Some steps ({partly:,}) have a price for only part of their duration. The mean price of that "
             "part is used for the whole step."

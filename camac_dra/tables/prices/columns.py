@@ -139,11 +139,7 @@ def assign_price_columns(
 
 
 def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
-    """Return the column that most clearly holds the price.
-
-    Raises:
-        TraceError: there is no candidate column, or the best candidates are tied.
-    """
+    """Return the likeliest price column, or raise `TraceError` if there is none. A tie is a doubt."""
     candidates = [
         one for one in numbers if price_rank(one) or not (is_code(one.name) or is_calendar(one.name))
     ]
@@ -154,8 +150,8 @@ def _choose_price_column(table: Table, numbers: Sequence[Column]) -> Column:
     highest = max(map(price_rank, candidates))
     best = [one for one in candidates if price_rank(one) == highest]
     if len(best) > 1:
-        raise TraceError(
-            f"{table.name}: the price column could be {abridge((repr(one.name) for one in best), ' or ')}. "
+        table.doubt(
+            f"the price column could be {abridge((repr(one.name) for one in best), ' or ')}. "
             "Select one with --price_column COLUMN (its heading or its number)"
         )
     return best[0]

@@ -11,8 +11,9 @@ import pandas as pd
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column
+from camac_dra.tables.inference.units import mixed_units
 from camac_dra.tables.prices.columns import label_columns
-from camac_dra.tables.prices.series import PriceSeries, Stamps
+from camac_dra.tables.prices.series import PriceSeries, Stamps, spread_of
 from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
 from camac_dra.tables.table import Table
@@ -23,19 +24,23 @@ _REGULAR = 0.6  # a table is regular if this share of its rows is one step apart
 _MIN_ROWS = 8  # rows needed to detect a step
 _GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
 _MAX_REPEATED_SHARE = 0.02  # of the rows; with more repeated times, a table holds several series
+_ABSURD_SPREADS = 10_000.0  # from the median; a market's price cap is some hundreds of spreads away
 _AUTUMN = (4, 10, 11)  # months in which clocks go back
 
 
 def build_series(
     table: Table, stamps: Stamps, column: Column, resources: list[str], own: np.ndarray
 ) -> PriceSeries:
-    """Build a series from the rows of ``column`` in the mask ``own`` (J,). An empty cell leaves a gap.
+    """Build a series from the rows of ``column`` in ``own`` (J,). Empty cells and errors leave gaps.
 
     Raises:
-        TraceError: the rows have no price, or several prices for the same times.
+        TraceError: the rows have no price.
     """
     table.check_unambiguous(column)
+    table.guesses += mixed_units(table.only(own), column.only(own))
     priced = own & np.isfinite(column.rows())
+    if len(prices := column.rows()[priced]):
+        priced[priced] = np.abs(prices - np.median(prices)) <= _ABSURD_SPREADS * spread_of(prices)  # 1e20
     table.leave_out(own & ~priced, "no price in", column, most=1.0)
     index = np.flatnonzero(own[stamps.rows])
     if np.sign(np.diff(stamps.times[index])).sum() < 0:  # the newest row comes first
@@ -105,7 +110,7 @@ def _edges(stamps: Stamps, index: np.ndarray, times: np.ndarray) -> tuple[np.nda
 def _check_repeats(
     table: Table, stamps: Stamps, rows: np.ndarray, times: np.ndarray, values: np.ndarray
 ) -> None:
-    """Raise `TraceError` if the rows (P,), sorted by time, have different prices for the same time.
+    """Add a doubt if the rows (P,), sorted by time, have different prices for the same time.
 
     The hour that repeats in autumn is exempt, since the zone of local times may be unknown. A few other
     repeats are averaged too, as one of the `Table.guesses`.
@@ -128,9 +133,8 @@ def _check_repeats(
         f"{abridge(map(repr, stamps.names), ' and ')}). {_suggest_node(table, rows, times)}"
     )
     within_an_hour = np.ptp(times[conflicts]) < HOUR <= np.ptp(times)
-    if not (stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values))):
-        raise TraceError(f"{table.name}: {problem}")
-    table.guesses.append(problem)
+    are_few = stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values))
+    (table.guesses.append if are_few else table.doubt)(problem)
 
 
 def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:

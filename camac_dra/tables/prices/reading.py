@@ -6,13 +6,16 @@ from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, tzinfo
 from pathlib import Path
+from zoneinfo import ZoneInfo
 
+import numpy as np
 import pyarrow as pa
 
+from camac_dra.tables.cells.numbers import are_placeholders
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
-from camac_dra.tables.io.files import Cells, read_cells, sheets_of
+from camac_dra.tables.io.files import Cells, first_readable, read_cells
 from camac_dra.tables.io.json_records import SeriesChoice
 from camac_dra.tables.options import Columns, day_first
 from camac_dra.tables.prices.columns import (
@@ -34,8 +37,6 @@ from camac_dra.tables.prices.tariffs import with_weekdays_in_rows
 from camac_dra.tables.table import Table
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, refuse_doubts
-
-_MAX_SHEETS = 5  # workbook sheets to try
 
 
 def read_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo | None = UTC) -> PriceTable:
@@ -60,13 +61,9 @@ def guess_prices(options: PriceOptions, resources: Sequence[str], zone: tzinfo |
         )
     path = Path(options.file)
     choice = SeriesChoice(options.node, lambda name: 2 if name == options.column else mentions_price(name))
-    try:
-        return _read(read_cells(path, choice=choice), options, resources, zone)
-    except TraceError:
-        for sheet in sheets_of(path)[1:_MAX_SHEETS]:  # the first may be a cover
-            with suppress(TraceError):
-                return _read(read_cells(path, sheet), options, resources, zone)
-        raise
+    return first_readable(
+        path, lambda sheet: _read(read_cells(path, sheet, choice=choice), options, resources, zone)
+    )
 
 
 def _read(cells: Cells, options: PriceOptions, resources: Sequence[str], zone: tzinfo | None) -> PriceTable:
@@ -98,6 +95,11 @@ def _prices_in(
     numbers = [one for one in numbers if one not in extras]
     prices = [chosen, forecast, *extras, *filter(price_rank, numbers)]
     stamps = find_stamps(table, [one for one in table.columns if one not in prices], options, zone)
+    if options.needs_region and stamps.zone_source and not isinstance(stamps.zone, ZoneInfo):
+        table.guesses.append(
+            f"its times are in {stamps.zone}, but the demand's have no zone. Name the demand's zone, as in "
+            "--timezone Europe/Berlin or --timezone UTC"
+        )
 
     numbers = [one for one in numbers if one.name not in stamps.names and not is_share(one)]
     if forecast is not None and (chosen is forecast or not (chosen or numbers)):
@@ -112,6 +114,11 @@ def _prices_in(
             f"{table.name}: --price_forecast needs a single price column, but each resource has its own. "
             "Give each resource its own rows instead, with its name in another column"
         )
+    for column in (*used, *extras, *filter(None, [forecast])):
+        if not options.keeps_placeholders:
+            column.values[are_placeholders(column.values)] = np.nan
+        elif len(odd := column.values[are_placeholders(column.values)]):
+            table.guesses.append(f"{odd[0]:g} in {column.name!r} seems to be a placeholder. Empty such cells")
     series = [build_series(table, stamps, column, owners, own) for column, owners, own in assigned]
     forecasts = []
     if forecast is not None and not (options.forecast_optional and forecast.unclear):

@@ -15,7 +15,7 @@ from camac_dra.tables.prices.time_zones import dates_of, wall_clock
 from camac_dra.utils.errors import TraceError
 
 MONDAY = 4 * DAY  # the first one of 1970
-_TINY = 1e-6  # of an interval
+TINY = 1e-6  # of an interval
 
 
 @dataclass(frozen=True)
@@ -121,7 +121,7 @@ class PriceTable:
         begins = np.maximum(opens[price], starts[interval])
         ends = np.minimum(closes[price], (starts + spans)[interval])
         shares = (ends - begins) / spans[interval]
-        real = shares > _TINY
+        real = shares > TINY
         return interval[real], price[real] % len(series.values), shares[real]
 
 

@@ -67,7 +67,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Stamps | None:
     Times count from midnight, or in a week from Monday's. A row for "Mon-Fri" occurs five times.
 
     Raises:
-        TraceError: a day of the week has no row, or a row has a price but no readable time.
+        TraceError: a day of the week has no row.
     """
     day_column, days = _find_weekdays(columns, table.notes)
     clocks = [
@@ -95,12 +95,12 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Stamps | None:
             table.notes.append(note)
             starts = starts - np.nanmin(starts)
             hour_ending = True
-        _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
+        _check_rows(table, np.isnan(starts), "time of day (such as 07:00)", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
     times, cycle = starts[rows], DAY
     if day_column is not None:
         unnamed = np.array([not days[code] for code in day_column.codes])
-        _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
+        _check_rows(table, unnamed, "days (such as Mon, Mon-Fri or weekend)", day_column)
         rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
         if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
             raise TraceError(
@@ -128,18 +128,13 @@ def _range_durations(starts: np.ndarray, ends: np.ndarray) -> np.ndarray:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Raise `TraceError` if a row has no valid time but contains a number that could be a price.
+    """Add a doubt if a row has no valid time but contains a number that could be a price.
 
     ``unread`` (J,) marks the rows without a valid time. If such a row were skipped, the previous price would
     silently stay in effect.
     """
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
-    rows = np.flatnonzero(unread & np.any(numbers, axis=0))
-    if len(rows):
-        code = int(column.codes[rows[0]])
-        got = repr(str(column.texts[code])) if code >= 0 else "an empty cell"
-        place = table.place_of(int(table.lines[rows[0]]))
-        raise TraceError(f"{table.name}, {place}: {column.name!r} must contain {form}, got {got}")
+    table.leave_out(unread & np.any(numbers, axis=0), f"no {form} in", column, most=0.0)
 
 
 def _parse_day_name(name: str) -> list[int]:

@@ -21,25 +21,20 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _QUARTER_HOUR = 900.0  # seconds; clocks change only at multiples of this
 
 
-def check_zone(name: str) -> None:
-    """Raise `ConfigurationError` unless ``name`` is a zone of the IANA database."""
+def named_zone(name: str, option: str = "--timezone") -> ZoneInfo:
+    """Return a zone of the IANA database, or raise `ConfigurationError` for the ``option`` that names it."""
     try:
-        ZoneInfo(name)
+        return ZoneInfo(name)
     except ZoneInfoNotFoundError, ValueError, OSError:
         hint = did_you_mean(name, sorted(available_timezones()))
         raise ConfigurationError(
-            f"--timezone: must be a time zone such as Europe/Berlin or UTC, got {name!r}.{hint}"
+            f"{option}: must be a time zone such as Europe/Berlin or UTC, got {name!r}.{hint}"
         ) from None
 
 
 def price_zone(name: str) -> tzinfo:
     """Parse the value of ``--price_timezone``, or raise `ConfigurationError`."""
-    if zone := parse_zone(name):
-        return zone
-    hint = did_you_mean(name, sorted(available_timezones()))
-    raise ConfigurationError(
-        f"--price_timezone: must be a time zone such as Europe/Berlin, UTC or UTC+10, got {name!r}.{hint}"
-    )
+    return parse_zone(name) or named_zone(name, "--price_timezone")
 
 
 def dates_of(seconds: np.ndarray) -> pd.DatetimeIndex:

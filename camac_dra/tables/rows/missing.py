@@ -2,7 +2,7 @@
 
 An empty cell is taken to mean zero demand in any of these cases:
 
-- More than a fifth of its column is empty.
+- More than a fifth of its column is empty. If its values are far from 0, such cells count as unusable.
 - The smallest number in its column is 1, which suggests that zeros were left blank.
 - The column is usually empty or low at that time of the day or week.
 - The cell is one of three or more consecutive empty cells at the start or end of the column.
@@ -16,13 +16,14 @@ import numpy as np
 
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.inference.steps import Grid
+from camac_dra.tables.table import Table, count_rows
 
 _SPARSE = 0.2  # share of empty cells above which a column leaves 0 blank, or was not in use
 _MAX_MISSING_AT_EDGE = 2  # missing readings at either end; a longer run means that the agent was absent
 
 
-def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[str]:
-    """Replace the missing readings in ``amounts`` (T, N, R) with estimates, and return notes for the user.
+def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray, table: Table) -> None:
+    """Replace the missing readings in ``amounts`` (T, N, R) with estimates, and add notes for the user.
 
     ``amounts`` is modified in place. ``number`` (T, N, R) is the number of readings for each step, agent and
     resource. Steps in which no agent has a reading are left unchanged.
@@ -35,12 +36,17 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
         known = number[:, agent, resource] > 0  # (T,)
         blank = empty[:, agent, resource]
         # Counts that go down to 1 but never to 0 use a blank for 0.
-        if blank.sum() <= _SPARSE * read.sum() and known.any() and values[known].min() != 1:
-            missing = blank & grid.gaps(~known, values) & _active_steps(known)
+        if not known.any() or values[known].min() == 1:
+            continue
+        missing = blank & grid.gaps(~known, values) & _active_steps(known)
+        if blank.sum() <= _SPARSE * read.sum():
             _interpolate(values, known, missing, round(DAY / (grid.seconds or DAY)))
             filled += int(missing.sum())
+        elif values[known].min() > values[known].mean() / 2.0:
+            problem = f"{count_rows(missing)} no amount in a column whose other values are far from 0"
+            table.count_unknown_loss(problem, missing, 1.0 / amounts[0].size)
     cells = int(read.sum()) * amounts[0].size
-    return [
+    table.notes += [
         f"{count:,} of {cells:,} cells {'has' if count == 1 else 'have'} no amount: {treated}."
         for count, treated in (
             (filled, "treated as missing readings, and estimated from the nearest days or steps"),

@@ -3,13 +3,15 @@
 Shapes: J rows, A amount columns.
 """
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import unit_time
+from camac_dra.tables.cells.headings import is_code, unit_time
+from camac_dra.tables.cells.numbers import are_placeholders
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
@@ -18,11 +20,12 @@ from camac_dra.tables.inference.evidence import MAX_AMOUNT, SAMPLE_ROWS, hardly_
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import TimeCandidate
+from camac_dra.tables.inference.units import mixed_units
 from camac_dra.tables.rows.counters import increases, is_counter
-from camac_dra.tables.table import Table
+from camac_dra.tables.table import Table, count_rows
 from camac_dra.utils.errors import TraceError
 
-_ROUNDED_TOTAL = 1e-3  # relative tolerance
+ROUNDED_TOTAL = 1e-3  # relative tolerance
 _NOISE = 0.01  # of the mean amount; a smaller negative reading is a meter's 0
 _FEW_SIZES = 20  # up to this many distinct amounts, or columns, count as few
 _RELATIVE_TOLERANCE = 0.1  # for durations and totals that count as equal
@@ -32,6 +35,7 @@ _MAX_CLOCK_CHANGE_DAYS = 3  # duplicates on up to this many days may be due to c
 _MANY_COLUMNS = 50  # with more amount columns, each is taken to belong to a different agent
 _OUTLIER_GAP = 0.25  # the gap that makes a time an outlier, as a share of the span of the other rows
 _OUTLIER_ROWS = 100  # with fewer rows, that gap must be proportionally larger
+_JOB_ID = r"(?i)(\w+[ _])?(job|session|transaction)[ _.-]?(id|no|nr|num\w*)\.?|job([ _]?name)?|id"
 _LONGEST_STAY = 180 * DAY  # of a job in a scheduler; less than a mistyped year
 
 
@@ -75,7 +79,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     """Return the rows that have a time, an agent, a resource and a non-negative amount.
 
     Raises:
-        TraceError: too many rows are unusable, or a cell is ambiguous.
+        TraceError: no row is usable, or dates have several formats.
     """
     when = roles.when
     usable = np.isfinite(roles.when.times)
@@ -88,7 +92,6 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     runtimes = durations if jobs and are_held(roles) and not roles.sessions else None
     amounts = _read_amounts(roles, table)
     row_demand = _row_demand(roles, np.where(table.records()[:, None], amounts, np.nan), runtimes)
-    _weigh_timeless(roles, table, amounts, runtimes, end)
     table.leave_out(~usable, "no time in", times, option="--time COLUMN", row_demand=row_demand)
     for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
@@ -100,11 +103,15 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     )
     empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
-    table.leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
+    problem = table.leave_out(empty, nothing, roles.amounts[0], most=1.0)
     usable &= np.isfinite(amounts).any(axis=1)
-    if runtimes is not None and (unknown := usable & np.isnan(runtimes)).any():
-        problem = f"{unknown.sum():,} of {len(unknown):,} rows have no usable duration in {abridge(end)}"
-        table.count_unknown_loss(problem, unknown)
+    if not usable.any():
+        raise TraceError(f"{table.name}: no row has a time, a name and an amount")
+    # Before the first amount and after the last, a sheet may have spare rows.
+    inner = empty & (when.times >= when.times[usable].min()) & (when.times <= when.times[usable].max())
+    table.count_unknown_loss(problem, inner)
+    if jobs and not (table.runtime or table.roles):  # those formats say what a repeated ID means
+        usable &= ~_repeated_jobs(roles, table, row_demand)
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
     if runtimes is not None and far.any():
@@ -126,43 +133,35 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
     rows = rows.only(usable & ~summed)
-    if roles.how == "held" and rows.durations is None:
-        raise TraceError(
-            f"{table.name}: no end time or duration column was found. '--amount held:COLUMN' needs to know "
-            "how long each job runs. Name the start and end columns with --time START,END"
-        )
     if when.dates and not requests and (duplicates := _duplicate_rows(rows)).any():
-        table.notes.append(
-            f"{duplicates.sum():,} of {len(duplicates):,} rows are duplicates of other rows: left out."
-        )
+        table.notes.append(f"{count_rows(duplicates, 'repeats', 'repeat')} other rows: left out.")
         rows = rows.only(~duplicates)
     if roles.how in ("", "increase"):
         _difference_counters(roles, rows, table.notes)
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
-def _weigh_timeless(
-    roles: Roles, table: Table, amounts: np.ndarray, runtimes: np.ndarray | None, end: Sequence[str]
-) -> None:
-    """Add the demand of `Table.timeless` to the losses, given the other rows' amounts (J, A) and runtimes."""
-    if table.timeless is None:
-        return
-    problem, lost = table.timeless
+def job_ids(table: Table) -> Column | None:
+    """Return the column that identifies jobs or sessions, if any."""
+    named = [one for one in table.columns if re.fullmatch(_JOB_ID, one.name) and one.distinct > 1]
+    return max(named, key=lambda one: one.distinct, default=None)
 
-    def extended(values: np.ndarray, name: str) -> np.ndarray:
-        """Append the lost rows' cells in the unit of ``values``, or the mean if no column has them."""
-        total = np.nansum(values[np.isfinite(values)])
-        if name not in lost or name not in {one.name for one in table.columns}:
-            return np.append(values, np.full(len(lost), total / len(values)))
-        unit = total / (np.nansum(table.column(name).rows()[np.isfinite(values)]) or 1.0)
-        return np.append(values, unit * lost[name].clip(0.0))
 
-    sizes = np.stack(
-        [extended(own, one.name) for own, one in zip(amounts.T, roles.amounts, strict=True)], axis=1
-    )
-    runtime = end[0] if len(end) == 1 and end != roles.when.end else ""
-    demand = _row_demand(roles, sizes, None if runtimes is None else extended(runtimes, runtime))
-    table.losses[problem] = demand[len(amounts) :].sum() / (demand.sum() or 1.0)
+def _repeated_jobs(roles: Roles, table: Table, row_demand: np.ndarray) -> np.ndarray:
+    """Return a mask (J,) of the runs of jobs that a later row lists again. Exact copies are no loss.
+
+    Rows with another start, agent, resource or code, such as a task's number, are separate runs.
+    """
+    if (ids := job_ids(table)) is None or ids.has_topic("name"):
+        return np.zeros(len(table.lines), bool)
+    cells = pd.DataFrame({one.name: one.codes for one in table.columns})
+    key = [one.name for one in (ids, roles.agent, roles.resource) if one and one.name in cells]
+    key += [name for name in cells.columns if is_code(name) or re.search("(?i)task|array", name)]
+    again = cells.duplicated([*key, *roles.when.names, *roles.when.began], keep="last").to_numpy()
+    again = again & (ids.codes >= 0)
+    lost = np.where(cells.duplicated(keep="last"), 0.0, row_demand)
+    table.leave_out(again, "the start of a later row with the same", ids, most=1.0, row_demand=lost)
+    return again
 
 
 def _row_demand(roles: Roles, sizes: np.ndarray, durations: np.ndarray | None) -> np.ndarray:
@@ -171,7 +170,7 @@ def _row_demand(roles: Roles, sizes: np.ndarray, durations: np.ndarray | None) -
     A row that is the sum of all others has none.
     """
     sizes = np.nan_to_num(sizes)
-    sizes[np.isclose(sizes, sizes.sum(axis=0) / 2, rtol=_ROUNDED_TOTAL).all(axis=1, where=sizes > 0.0)] = 0.0
+    sizes[np.isclose(sizes, sizes.sum(axis=0) / 2, rtol=ROUNDED_TOTAL).all(axis=1, where=sizes > 0.0)] = 0.0
     if durations is None:
         return np.asarray(sizes.sum(axis=1))
     is_work = [unit_time(one.name) is not None for one in roles.amounts]  # as GPU-hours are
@@ -185,7 +184,10 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
     for place, column in enumerate(roles.amounts):
         table.check_unambiguous(column)
+        for doubt in mixed_units(table, column, roles.resource):
+            table.doubt(doubt)
         values = column.rows()
+        values[are_placeholders(values) & (values > 1000.0)] = np.nan  # 999 may be an amount
         is_noise = np.abs(values) < min(_NOISE * np.nan_to_num(values).clip(0.0).mean(), 1.0)  # -1 is a code
         for wrong, what in (
             (np.isnan(values) & (column.codes >= 0), "no number in"),

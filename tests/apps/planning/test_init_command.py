@@ -88,7 +88,7 @@ def init_with_utc_prices(demand_hours: int, price_hours: np.ndarray, *options: s
         "d.csv", index=False
     )
     pd.DataFrame({"time (UTC)": times[price_hours], "price": price_hours % 11}).to_csv("p.csv", index=False)
-    assert main(["init", "d.csv", "--patience", "4h", "--price", "p.csv", *options]) == 0
+    assert main(["init", "d.csv", "--patience", "4h", "--price", "p.csv", "--timezone", "UTC", *options]) == 0
 
 
 @pytest.mark.slow
@@ -133,13 +133,12 @@ def test_summary_precedes_the_question(capsys: pytest.CaptureFixture[str]) -> No
     assert (replay.price_unit, replay.price_published) == ("EUR/MWh", None)
 
 
-def test_missing_zone_of_the_demand_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
+def test_demand_without_a_zone_is_not_matched_to_a_fixed_offset(capsys: pytest.CaptureFixture[str]) -> None:
     write_tables(list(range(100)), headings="time (UTC-5),carbon")
-    assert main(PRICED) == 0
-    printed = capsys.readouterr().out
-    assert "demand have no zone: UTC-05:00 is assumed" in printed
-    assert "--timezone" in printed
-    assert "--price_published" not in printed
+    assert main(PRICED) == 2
+    assert "--timezone Europe/Berlin" in capsys.readouterr().err
+    assert main([*PRICED, "--timezone", "America/New_York"]) == 0
+    assert "--price_published" not in capsys.readouterr().out
     assert pd.read_csv("demand.price.csv.gz").price.tolist() == list(range(100))
 
 
@@ -217,7 +216,7 @@ def test_episode_length_and_number_of_episodes_are_derived_from_the_demand_table
     ("file", "year", "spread"),
     [
         (["gpu_teams"], 2021, 0.4052),
-        ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h"], 2019, 0.4203),
+        ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h", "--timezone", "UTC"], 2019, 0.4203),
     ],
 )
 def test_init_works_on_the_bundled_tables(file: list[str], year: int, spread: float) -> None:

@@ -105,7 +105,7 @@ def test_shifting_all_submission_times_does_not_change_the_capacity(tmp_path, pa
 
 
 def test_report_counts_jobs_that_are_larger_than_the_pool_or_their_quota(tmp_path):
-    log = overlapping_jobs()
+    log = overlapping_jobs().rename(columns={"run_time": "run_seconds"})
     log.loc[len(log)] = (START + pd.Timedelta("10D 12h"), "maps", 64, 30)
     plan = make_plan(write(tmp_path, log), patience="4h")
     headline = " ".join(plan.headline().split())

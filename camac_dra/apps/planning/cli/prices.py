@@ -16,8 +16,8 @@ from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.prices.options import PriceOptions
 from camac_dra.tables.prices.reading import read_prices
 from camac_dra.tables.prices.series import PriceTable, join_tables
-from camac_dra.tables.prices.time_zones import check_zone, demand_zone, iana_name, price_zone
-from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.tables.prices.time_zones import demand_zone, iana_name, named_zone, price_zone
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.traces import ALWAYS, DAY_AHEAD, PriceTableConfig, PublicationSchedule
 
 _READING = tuple(PriceTableConfig.model_fields)  # each has the option --price_NAME
@@ -32,7 +32,7 @@ _NO_PATIENCE = (
 def check_price_options(options: Mapping[str, Any], source: Source) -> None:
     """Raise `ConfigurationError` if the price options are invalid, before any table is read."""
     if options["timezone"] is not None:
-        check_zone(options["timezone"])
+        named_zone(options["timezone"])
     for name in _OPTIONS:
         if options[name] is not None and options["price"] is None:
             raise ConfigurationError(f"--{name}: describes the price table, so it requires --price FILE")
@@ -60,10 +60,13 @@ def read_price_table(
     """Return the joined price files, the demand with any UTC offset from its heading, and the local zone."""
     demand, zone = _apply_heading_zone(demand, zone)
     reading = reading_options(options)
+    own = demand_zone(demand, zone)
+    reading["needs_region"] = demand.dated and own is None
     files = [PriceOptions(file, decimal=options["decimal"], **reading) for file in options["price"]]
-    assumed = demand_zone(demand, zone) or UTC
-    table = reduce(join_tables, (read_prices(file, demand.resources, assumed) for file in files))
-    return table, demand, zone or _default_zone(demand, table)
+    table = reduce(join_tables, (read_prices(file, demand.resources, own or UTC) for file in files))
+    # A region that the prices name comes before the demand's offset, since it has the market's days.
+    is_region = table.zone_source is not None and isinstance(table.zone, ZoneInfo)
+    return table, demand, zone or iana_name(table.zone if is_region else own)
 
 
 def _apply_heading_zone(demand: Demand, zone: str | None) -> tuple[Demand, str | None]:
@@ -80,24 +83,6 @@ def _apply_heading_zone(demand: Demand, zone: str | None) -> tuple[Demand, str |
         return demand, zone
     demand.notes.append(f"The times of the demand are read in {named[0]}, as their heading says.")
     return demand, zone
-
-
-def _default_zone(demand: Demand, table: PriceTable) -> str | None:
-    """Choose the trace's zone. A region that the prices name comes first, since it has the market's days."""
-    own = demand_zone(demand, None)
-    if table.zone_source is None or (own is not None and not isinstance(table.zone, ZoneInfo)):
-        return iana_name(own)
-    if own is None and demand.jobs is not None and not isinstance(table.zone, ZoneInfo):
-        raise TraceError(
-            f"{table.name}: its times are in {table.zone}, but schedulers write local time. Name the zone of "
-            "the jobs, as in --timezone Europe/Berlin or --timezone UTC"
-        )
-    if own is None:
-        demand.notes.append(
-            f"The times of the demand have no zone: {table.zone} is assumed, to match the prices. If that "
-            "is wrong, add --timezone ZONE, such as Europe/Berlin."
-        )
-    return iana_name(table.zone)
 
 
 def publication_schedule(requested: str | None, prices: Prices, demand: Demand) -> str | None:
