@@ -50,12 +50,13 @@ def with_data(
     from camac_dra.training.data_sizes import dotted_names, with_data_sizes
 
     settings = list(dotted_names(overrides))
-    chosen = None if path is None else _select_file(config, path, flags or {}, settings, trains=trains)
+    guess = trains and is_stored
+    chosen = None if path is None else _select_file(config, path, flags or {}, settings, trains, guess)
     return with_data_sizes(config, overrides, chosen, trains=trains, is_stored=is_stored)
 
 
 def _select_file(
-    config: Config, path: str, flags: Mapping[str, Any], settings: Collection[str], *, trains: bool
+    config: Config, path: str, flags: Mapping[str, Any], settings: Collection[str], trains: bool, guess: bool
 ) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
@@ -70,7 +71,7 @@ def _select_file(
     if problem.dynamics.family == "sessions":  # its settings have their own section
         from camac_dra.environment.scenarios.smart_grid.own_site import with_sessions
 
-        return with_sessions(config, path, settings, trains=trains)
+        return with_sessions(config, path, settings, trains=trains, guess=guess)
     if (selection := dynamics_class(problem).select_data(problem, path, trains=trains)) is None:
         raise ConfigurationError(
             f"--data: {problem.factory or problem.dynamics.kind!r} takes its input from the environment "

@@ -52,17 +52,20 @@ OPTIONS = {
 
 
 def _config(args: argparse.Namespace, overrides: dict[str, Any]) -> Config:
-    """Return the command's configuration. A run in ``--storage`` keeps its reading of a table of orders."""
+    """Return the command's configuration. A run in ``--storage`` keeps its reading of its data."""
     from camac_dra.environment.dynamics_api import dynamics_class
 
     config = build_config(args.config, overrides, args.size)
-    if args.storage is not None and READING in dynamics_class(config.environment).Settings.model_fields:
+    has_orders = READING in dynamics_class(config.environment).Settings.model_fields
+    has_sessions = args.data is not None and config.environment.dynamics.family == "sessions"
+    if args.storage is not None and (has_orders or has_sessions):
         from camac_dra.training.persistence.storage import holds_same_reading
 
-        earlier = config.with_value(OPTIONS_PATH, {READING: 1, **config.environment.dynamics.options})
+        first = {READING: 1} if has_orders else {}
+        earlier = config.with_value(OPTIONS_PATH, {**first, **config.environment.dynamics.options})
         with suppress(ConfigurationError, TraceError):  # then no earlier release has stored this run
             settings = {f"{OPTIONS_PATH}.{READING}": 1, **overrides}
-            earlier = with_data(earlier, args.data, settings, order_flags(args), trains=True)
+            earlier = with_data(earlier, args.data, settings, order_flags(args), trains=True, is_stored=True)
             if holds_same_reading(earlier, args.storage):
                 return earlier
     return with_data(config, args.data, overrides, order_flags(args), trains=True)

@@ -57,7 +57,7 @@ from camac_dra.environment.scenarios.cloud_workload import (
 )
 from camac_dra.tables.trace_cache import read_cached
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
+from camac_dra.utils.schema.base import BUILTIN, Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
@@ -129,9 +129,14 @@ class Cloud(Dynamics):
 
     @classmethod
     def check_data(cls, problem: EnvironmentConfig) -> None:
-        """Refuse doubtful files of hosts and pods."""
+        """Refuse doubtful files of hosts and pods, and a file of hosts that would have to be repeated."""
         options = cls.options_of(problem)
-        Workload.read(options.hosts, options.pods, is_new=True)
+        count = len(Workload.read(options.hosts, options.pods, is_new=True).hosts)
+        if count < problem.num_agents and not options.hosts.startswith(BUILTIN):
+            raise TraceError(
+                f"{options.hosts}: has {count} hosts, not {problem.num_agents}. Pass "
+                f"--environment.num_agents {count}, or repeat hosts with a column 'count'"
+            )
 
     @classmethod
     def steps_needed(cls, problem: EnvironmentConfig) -> int:

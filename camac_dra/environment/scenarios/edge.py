@@ -345,11 +345,8 @@ class Edge(Dynamics):
 
     def _move(self, rng: np.random.Generator) -> None:
         """Move all users; a user that reaches the city boundary bounces back."""
-        noise = (
-            np.sqrt(1.0 - VELOCITY_CORRELATION**2)
-            * self.settings.speed
-            * rng.normal(size=self._velocity.shape)
-        )
+        spread = np.sqrt(1.0 - VELOCITY_CORRELATION**2) * self.settings.speed
+        noise = spread * rng.normal(size=self._velocity.shape)
         self._velocity = VELOCITY_CORRELATION * self._velocity + noise
         moved = self.users + self._velocity
         self.users = self._size - np.abs(self._size - np.abs(moved))

@@ -38,7 +38,7 @@ from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.job_paths import persistent_output_path
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
-from camac_dra.utils.schema.scenarios import READING, dynamics_section
+from camac_dra.utils.schema.scenarios import OPTIONS, READING, dynamics_section
 
 
 @dataclass(frozen=True)
@@ -96,7 +96,7 @@ def holds_same_reading(config: Config, storage: str) -> bool:
     name = _run_name(_with_critic_of_earlier_release(config, storage, data), data)
     text = _read_stored(storage, f"{name}/{CONFIG}").decode()
     saved = dynamics_section(parse_saved_settings(text, name)) if text else {}
-    return bool(saved.get("options", {}).get(READING) == config.environment.dynamics.options[READING])
+    return bool(text) and saved.get("options", {}).get(READING) == config.value_at(OPTIONS).get(READING)
 
 
 def _run_name(config: Config, data: Mapping[str, str]) -> str:

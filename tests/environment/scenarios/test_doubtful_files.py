@@ -15,7 +15,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.schema import Config
 
-HOSTS = "cpu_milli,memory_mib,gpu,model\n8000,4096,2,A10\n8000,4096,2,L4\n"
+HOSTS = "cpu_milli,memory_mib,gpu,model,count\n8000,4096,2,A10,20\n8000,4096,2,L4,20\n"
 HOURS = pd.date_range("2024-03-01", periods=100, freq="h")
 
 
@@ -27,15 +27,16 @@ def _in_empty_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def cloud(columns: str = "name", cells: str = "a", hosts: str = HOSTS) -> Config:
     Path("hosts.csv").write_text(hosts)
     Path("pods.csv").write_text(f"cpu_milli,memory_mib,num_gpu,gpu_milli,{columns}\n1,1,1,1000,{cells}\n")
-    return build_config(
-        "cloud", {f"environment.dynamics.options.{one}": f"{one}.csv" for one in ("hosts", "pods")}
-    )
+    files = {f"environment.dynamics.options.{one}": f"{one}.csv" for one in ("hosts", "pods")}
+    return build_config("cloud", files)
 
 
-def site(other: str = "west", time: str = "time", times: Any = HOURS, price: float = 0.25) -> Config:
+def site(
+    other: str = "west", time: str = "time", times: Any = HOURS, price: float = 0.25, first: float = 0.2
+) -> Config:
     rows = [f"{name},2024-03-01T20:00,2024-03-02T06:00,7\n" for name in ("east", other)]
     Path("sessions.csv").write_text("station_id,arrival,departure,amount\n" + "".join(rows))
-    prices = [price + row / 1000 for row in range(len(times))]
+    prices = [first, *(price + row / 1000 for row in range(1, len(times)))]
     pd.DataFrame({time: times, "price": prices}).to_csv("prices.csv", index=False)
     dynamics = {"kind": "sessions", "sessions": {"sessions": "sessions.csv", "price": "prices.csv"}}
     problem = {"num_agents": 2, "num_resources": 1, "resource_limits": {"power": 20.0}, "dynamics": dynamics}
@@ -56,11 +57,14 @@ DOUBTS = {
     "unless you mean 'count'": lambda: cloud("counts", "2"),
     "count would be ignored": lambda: cloud("count,creation_time,deletion_time", "3,1,2"),
     "model has 'A10' and 'a10'": lambda: cloud(hosts=HOSTS.replace("L4", "a10")),
+    "has 4 hosts, not 32. Pass --environment.num_agents 4": lambda: cloud(hosts=HOSTS.replace(",20", ",2")),
+    r"have no zone, but the prices are in UTC\. Set .*timezone": lambda: site(time="Time (UTC)"),
+    "-9999 in 'price' seems to be a placeholder": lambda: site(first=-9999.0),
     "src has 'a' and 'A'": links,
     "line 3: station_id has 'east' and 'East'": lambda: site("East"),
     "conflicting prices": lambda: site(times=HOURS.append(HOURS[30:31])),
     r"one known zone.*price_table\.timezone": lambda: site(time="Time (IST)"),
-    "price_scale: 100% of the prices exceed 2": lambda: site(price=250.0),
+    "price_scale: 100% of the prices exceed 2": lambda: site(price=250.0, first=250.0),
 }
 
 

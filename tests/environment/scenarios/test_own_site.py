@@ -19,13 +19,14 @@ from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import ConfigurationError, TraceError
 from tests.recipes import Recipe
 from tests.tables.test_workbook import a_workbook
 
 HEADER = "station_id,arrival,departure,amount,estimated_departure"
 CALIFORNIA = "America/Los_Angeles"
 SESSIONS = "environment.dynamics.sessions"
+LIMITS = {"environment.resource_limits.power": 80.0, "environment.constraints.agent_limits.power": 30.0}
 RECIPE = Recipe("docs/scenarios/smart_grid.md", "Your own site")
 
 
@@ -91,7 +92,7 @@ def test_the_manuals_command_trains_and_evaluates() -> None:
 @pytest.mark.usefixtures("garage")
 @pytest.mark.parametrize("trains", [True, False])
 def test_data_replace_the_shipped_site(trains: bool) -> None:
-    overrides = {"environment.resource_limits.power": 20.0}
+    overrides = LIMITS | {"environment.resource_limits.power": 20.0}
     config = with_data(build_config("smart_grid", overrides), "sessions.csv", overrides, trains=trains)
     problem = config.environment.held_out()
     assert problem.agent_names == ["a1", "a2", "b1", "b2"]
@@ -107,15 +108,32 @@ def test_data_replace_the_shipped_site(trains: bool) -> None:
 @pytest.mark.parametrize("size", [None, "full", "tariff"])
 def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
     site(*(f"s{n},2024-03-04 08:00,2024-03-04 16:00,80" for n in range(40)))
-    config = with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
-    assert config.environment.capacities == {"power": pytest.approx(400.0, abs=1.0)}
+    with pytest.raises(ConfigurationError, match=r"resource_limits.power 40[01] .*agent_limits.power 1[01]$"):
+        with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("garage")
+def test_a_stored_run_with_estimated_limits_is_found_without_them() -> None:
+    command = f"--scenario smart_grid --data sessions.csv --storage kept --{SESSIONS}.slot_minutes 60".split()
+    command += ["--training.num_episodes", "2", "--training.total_envs", "2"]
+    assert main(command) == 2
+    estimates = [
+        "--environment.resource_limits.power",
+        "40",
+        "--environment.constraints.agent_limits.power",
+        "30",
+    ]
+    assert main([*command, *estimates]) == 0
+    assert main(command) == 0
+    assert len(list(Path("kept").iterdir())) == 1
 
 
 @pytest.mark.slow
 def test_plans_wait_for_a_cheap_tariff_if_this_sites_drivers_are_punctual() -> None:
     days = pd.date_range("2024-03-01", periods=40).strftime("%Y-%m-%d")
     site(*(f"a,{day} 08:00,{day} 17:00,5,{day} 17:00" for day in days))
-    overrides = {f"{SESSIONS}.tariff": {0: 0.3, 12: 0.05, 14: 0.3}}
+    overrides = LIMITS | {f"{SESSIONS}.tariff": {0: 0.3, 12: 0.05, 14: 0.3}}
     config = with_data(build_config("smart_grid", overrides), "sessions.csv", overrides, trains=True)
     assert config.value_at(f"{SESSIONS}.plan.stay") == pytest.approx(1.0 - 1.0 / (30 * 108 + 2))
     planned, at_once = (
@@ -138,6 +156,7 @@ def test_a_busy_day_counts_by_its_demand_and_a_low_station_limit_is_named(
 ) -> None:
     site("a,2024-03-04 08:00,2024-03-04 10:00,10", "a,2024-03-05 08:00,2024-03-05 10:00,90")
     command = "evaluate --scenario smart_grid --data sessions.csv --policy greedy --heuristics none"
+    command += " --environment.resource_limits.power 45"
     assert main([*command.split(), "--environment.constraints.agent_limits.power", "10"]) == 0
     screen = " ".join(" ".join(capsys.readouterr()).split())
     assert " 30 % 70 % 0 % " in screen

@@ -33,13 +33,14 @@ _NEUTRAL: dict[str, Any] = {
 }
 
 
-def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: bool) -> Config:
+def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: bool, guess: bool) -> Config:
     """Return ``config`` for the sessions at ``path``, keeping the settings whose paths are ``fixed``.
 
-    If it ``trains``, the last days are held out. Otherwise, all days are test data.
+    If it ``trains``, the last days are held out. Otherwise, all days are test data. With ``guess``, missing
+    power limits are estimated, as earlier releases did for the runs that they stored.
 
     Raises:
-        ConfigurationError: another setting contradicts the data.
+        ConfigurationError: another setting contradicts the data, or a power limit is missing.
         TraceError: the file is malformed.
     """
     is_shipped_site = config.value_at(f"{SECTION}.sessions").startswith(BUILTIN)
@@ -54,7 +55,7 @@ def with_sessions(config: Config, path: str, fixed: Collection[str], *, trains: 
         config = _with_values(config, {f"{_TEST}.start": None, f"{_TEST}.end": None}, fixed)
     replaces_site = is_shipped_site and not path.startswith(BUILTIN)
     if replaces_site:
-        config = _replace_shipped_site(config, fixed, trains=trains)
+        config = _replace_shipped_site(config, fixed, trains=trains, guess=guess)
     if trains and config.value_at(f"{_TEST}.sessions") == path:
         config = _hold_out_last_days(config)
     if replaces_site:
@@ -75,7 +76,7 @@ def _with_values(config: Config, values: dict[str, Any], fixed: Collection[str] 
     return config
 
 
-def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: bool) -> Config:
+def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: bool, guess: bool) -> Config:
     """Replace each setting that still describes Caltech's garage."""
     paths = [*_NEUTRAL, _SITE_LIMIT, _STATION_LIMIT, "environment.max_episode_length"]
     kept = [*fixed, *_changed_settings(config, paths)]
@@ -90,14 +91,17 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
         "environment.max_episode_length": max(slots_per_day(sessions), int(table.last.max())),
     }
     site, station = _peak_power(table)
-    station = max(station, build_config("smart_grid").value_at(f"{_STATION_LIMIT}.power"))
-    for path, subject, power in ((_SITE_LIMIT, "the site", site), (_STATION_LIMIT, "a station", station)):
-        if not any(is_within(setting, path) for setting in kept):
-            sizes[path] = {"power": float(math.ceil(max(power, station)))}
-            warn_once(
-                f"--data: {subject} is assumed to have {sizes[path]['power']:g} kW, enough to charge every "
-                f"car evenly over its stay. Set the real limit with --{path}.power KW"
-            )
+    caltech = build_config("smart_grid")
+    station = max(station, caltech.value_at(f"{_STATION_LIMIT}.power"))
+    needed = {_SITE_LIMIT: math.ceil(max(site, station)), _STATION_LIMIT: math.ceil(station)}
+    missing = {path: power for path, power in needed.items() if not any(is_within(one, path) for one in kept)}
+    flags = " ".join(f"--{path}.power {power}" for path, power in missing.items())
+    advice = f"Pass the real ones, in kW. These would charge every car evenly over its stay: {flags}"
+    if missing and not (guess or {*table.stations} <= {*caltech.environment.agent_ids}):
+        raise ConfigurationError(f"--data: sessions do not give the power limits. {advice}")
+    if missing:
+        warn_once(f"--data: the power limits are estimated. {advice}")
+    sizes |= {path: {"power": float(power)} for path, power in missing.items()}
     if sessions.price is None and not sessions.tariff:
         warn_once(f"--data: there are no prices, so waiting saves nothing. Add --{SECTION}.price FILE")
     if not trains:

@@ -23,17 +23,13 @@ from camac_dra.utils.schema.traces import PriceTableConfig, SessionsConfig
 
 SECTION = "environment.dynamics.sessions"
 _FORECAST = r"(?i)forecast[ _-]?(\d+)[ _]?min"
-_SET_ZONE = f"Set {SECTION}.timezone to the site's time zone, such as Europe/Berlin."
 
 
-def zone_of_prices(config: SessionsConfig) -> tzinfo:
-    """Return the zone to assume for sessions in local time: that of the prices, or else UTC."""
+def zone_of_prices(config: SessionsConfig) -> tzinfo | None:
+    """Return the zone that the price file states, if any."""
     if config.price is None or (table := _read_table(config, UTC)).zone_source is None:
-        return UTC
-    zone = zone_of_timestamps(table.time_texts) or table.zone or UTC
-    clock = "UTC" if str(zone) == "UTC" else "the local time"
-    warn_once(f"{config.sessions}: times are assumed to be in {clock}, as in {config.price}. {_SET_ZONE}")
-    return zone
+        return None
+    return zone_of_timestamps(table.time_texts) or table.zone or UTC
 
 
 def slot_prices(
@@ -70,16 +66,12 @@ def checked_prices(config: SessionsConfig, zone: tzinfo | None) -> np.ndarray:
     return table.series[0].values
 
 
-def warn_of_local_prices(config: SessionsConfig) -> None:
-    """Warn if prices in local time go with sessions in UTC, which do not reveal the site's zone."""
-    if config.tariff or (config.price is not None and _read_table(config, UTC).zone_source is None):
-        warn_once(f"{config.sessions}: times are in UTC, so the prices are assumed to be too. {_SET_ZONE}")
-
-
 def _read_table(config: SessionsConfig, zone: tzinfo | None) -> PriceTable:
     assert config.price is not None
     layout = (config.price_table or PriceTableConfig()).model_dump()
-    options = PriceOptions(resolve_path(config.price), extra_columns=_FORECAST, **layout)
+    options = PriceOptions(
+        resolve_path(config.price), extra_columns=_FORECAST, keeps_placeholders=True, **layout
+    )
     try:
         return read_cached([config.price], guess_prices, options, ["charging"], zone)
     except (TraceError, ConfigurationError) as error:

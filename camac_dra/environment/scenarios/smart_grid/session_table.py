@@ -8,18 +8,18 @@ its demand.
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, tzinfo
-from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.environment.scenarios.smart_grid.prices import warn_of_local_prices, zone_of_prices
+from camac_dra.environment.scenarios.smart_grid.prices import SECTION, zone_of_prices
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.event_times import EventTimes
-from camac_dra.tables.prices.time_zones import dates_of, unix_times, wall_clock
+from camac_dra.tables.prices.time_zones import dates_of, named_zone, unix_times, wall_clock
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
-from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, format_some_names
+from camac_dra.utils.errors import TraceError, did_you_mean, format_some_names
 from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig, slots_per_day
@@ -161,7 +161,7 @@ def read_sessions(
 def _read_stays(trace: Trace, config: SessionsConfig) -> pd.DataFrame:
     """Return each session's day and midnight, and its times in fractional slots since that midnight."""
     written = EventTimes.read(trace, ["arrival", "departure"], ["estimated_departure"])
-    zone = _site_zone(config, written)
+    zone = site_zone(config, written)
     times = written.unix(zone)
     trace.refuse(times["departure"] < times["arrival"], "departure", "must not be before arrival")
     day = wall_clock(times["arrival"], zone) // DAY * DAY
@@ -176,14 +176,21 @@ def _read_stays(trace: Trace, config: SessionsConfig) -> pd.DataFrame:
     return rows.assign(day=dates_of(day), midnight=dates_of(midnight).tz_localize(UTC).tz_convert(zone))
 
 
-def _site_zone(config: SessionsConfig, times: EventTimes) -> tzinfo:
-    """Return the time zone from the settings, or else from the sessions, or else from the prices."""
+def site_zone(config: SessionsConfig, times: EventTimes) -> tzinfo:
+    """Return the time zone from the settings, or else from the sessions, or else from the prices.
+
+    Local times beside UTC are a `Trace.doubt`, since neither reveals the site's zone.
+    """
     if config.timezone is not None:
-        return _named_zone(config.timezone)
+        return named_zone(config.timezone, f"{SECTION}.timezone")
+    of_prices = zone_of_prices(config)
+    remedy = f"Set {SECTION}.timezone to the site's time zone, such as Europe/Berlin or UTC."
     if times.local:
-        return zone_of_prices(config)
-    if (zone := times.stated_zone()) == UTC:
-        warn_of_local_prices(config)
+        if of_prices is not None and not isinstance(of_prices, ZoneInfo):
+            times.trace.doubt(f"times have no zone, but the prices are in {of_prices}. {remedy}")
+        return of_prices or UTC
+    if (zone := times.stated_zone()) == UTC and (config.tariff or (config.price and of_prices is None)):
+        times.trace.doubt(f"times are in UTC, but the prices have no zone. {remedy}")
     return zone
 
 
@@ -251,16 +258,6 @@ def _requested_amounts(trace: Trace, column: str, capacity: float, days: pd.Seri
     rule = f"must be in unit-hours (such as kWh) and within the site's daily capacity of {24.0 * capacity:g}"
     trace.refuse(requested > 24.0 * capacity * np.maximum(days, 1.0), column, rule)
     return requested
-
-
-def _named_zone(timezone: str) -> tzinfo:
-    try:
-        return ZoneInfo(timezone)
-    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
-        raise ConfigurationError(
-            "environment.dynamics.sessions.timezone: must be an installed IANA time zone, such as "
-            f"America/Los_Angeles, got {timezone!r}"
-        ) from error
 
 
 def _resolve_overlaps(rows: pd.DataFrame) -> pd.DataFrame:

@@ -19,8 +19,13 @@ from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.environment.dynamics_api import Records
 from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
 from camac_dra.environment.scenarios.smart_grid.prices import SECTION, checked_prices, slot_prices
-from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions, read_whole_stays
+from camac_dra.environment.scenarios.smart_grid.session_table import (
+    read_sessions,
+    read_whole_stays,
+    site_zone,
+)
 from camac_dra.tables.cells.timestamps import seconds_of
+from camac_dra.tables.event_times import EventTimes
 from camac_dra.tables.prices.time_zones import wall_clock
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.tables.trace_cache import read_cached
@@ -131,8 +136,9 @@ class SessionsDynamics(Queues):
         if (config := problem.dynamics.sessions) is None:
             return
         if not config.sessions.startswith(BUILTIN):
-            trace = Trace(config.sessions, ["station_id"], ["estimated_departure"], is_new=True)
+            trace = Trace(config.sessions, ["station_id", "arrival"], ["estimated_departure"], is_new=True)
             trace.identifiers("station_id")
+            site_zone(config, EventTimes.read(trace, ["arrival"], ["departure"]))
         if config.price is not None and not config.price.startswith(BUILTIN):
             prices = checked_prices(config, read_whole_stays(problem).midnights.tz)
             if config.price_scale == 1.0 and (advice := _advice_on_high_prices(prices, problem)):
