@@ -94,7 +94,7 @@ def generate_log(path: Path, count: int) -> Path:
         SUBMIT: 1_700_000_000 + np.cumsum(rng.exponential(600.0, count)).round(),
         "team": rng.choice([f"team_{letter}" for letter in "abcdefgh"], count),
         "gpus": 2 ** rng.integers(0, 6, count),
-        "run_time": runtime,
+        "run_seconds": runtime,
         "time_limit": 3_600.0 * np.ceil(runtime * rng.uniform(1.0, 4.0, count) / 3_600.0),
     }
     pd.DataFrame(columns).to_csv(path, index=False)
