@@ -182,7 +182,7 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
     [
         (["--chaos", "kill=1"], r"--chaos\.kill: is not a setting"),
         (["--agents_per_actor", "0"], "error: --agents_per_actor must be at least 1, got 0"),
-        (["--steps", "0"], "--steps: must be at least 1, got 0"),
+        (["--steps", "0"], "--steps: must be a whole number of at least 1, got 0"),
         (["--protocol", "gosip"], "coordination.protocol"),
         (["--interval", "inf"], "--interval must be a finite number of seconds of at least 0, got inf"),
         (["--plant", "no.such.thing"], "--plant: cannot import .* Pass the dotted path"),

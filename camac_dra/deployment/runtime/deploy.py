@@ -51,6 +51,7 @@ from camac_dra.utils.errors import (
     FleetError,
     OutputError,
     PlantError,
+    check_integer,
 )
 from camac_dra.utils.file_handler import StrPath, writable_directory
 from camac_dra.utils.reporting.progress import EventWriter, StopRequest
@@ -90,9 +91,9 @@ class Request:
     agent: str | Callable[..., Agent] | None = None  # a user's subclass of `Agent`, or its dotted path
 
     def __post_init__(self) -> None:
-        """Raise `ConfigurationError` if ``steps`` is below 1, or the options cannot be combined."""
-        if self.steps is not None and self.steps < 1:
-            raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
+        """Raise `ConfigurationError` if ``steps`` is invalid, or the options cannot be combined."""
+        if self.steps is not None:
+            check_integer("--steps:", self.steps, 1, ConfigurationError)
         if self.agent is not None:
             self._check_agent_options()
         if self.learn and (self.rule is not None or self.checkpoint is None):

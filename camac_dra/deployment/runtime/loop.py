@@ -57,9 +57,10 @@ class Options:
             raise ConfigurationError(f"--agents_per_actor must be at least 1, got {self.agents_per_actor}")
         if not 0.0 <= self.quorum <= 1.0:
             raise ConfigurationError(f"--quorum must be from 0 to 1, got {self.quorum}")
-        if not 0.0 <= self.interval < math.inf:
+        is_number = isinstance(self.interval, int | float) and not isinstance(self.interval, bool)
+        if not (is_number and 0.0 <= self.interval < math.inf):
             raise ConfigurationError(
-                f"--interval must be a finite number of seconds of at least 0, got {self.interval}"
+                f"--interval must be a finite number of seconds of at least 0, got {self.interval!r}"
             )
         if not 1.0 <= self.patience < math.inf:
             raise ConfigurationError(f"patience must be a finite number of at least 1, got {self.patience}")

@@ -26,7 +26,7 @@ from camac_dra.run import main
 from camac_dra.tables.order_table.options import ReadOptions
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.errors import CapabilityError, PlantError, TraceError
+from camac_dra.utils.errors import CapabilityError, ConfigurationError, PlantError, TraceError
 from examples.simpy_shop import SimPyShop, make_server, random_orders
 
 SHIPPED = "builtin:order_book"
@@ -237,6 +237,22 @@ def test_no_order_waits_for_an_overdue_machine():
 
 
 @slow
+@pytest.mark.parametrize(
+    ("name", "value"),
+    [
+        ("steps", 2.5),
+        ("steps", True),
+        ("steps", "3"),
+        ("interval", True),
+        ("interval", "3"),
+        ("interval", None),
+    ],
+)
+def test_a_request_refuses_a_value_of_the_wrong_type(name, value):
+    with pytest.raises(ConfigurationError, match=f"--{name}.* got {value!r}"):
+        ShopRequest(rule="edd", **{name: value})
+
+
 def test_a_last_step_without_time_is_started():
     assert Dispatcher().decide(read_state(document(row("A", time=0))), None) == [("A", 10, "saw")]
 

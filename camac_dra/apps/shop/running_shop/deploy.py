@@ -74,9 +74,8 @@ class ShopRequest:
             for name in ("agents_per_actor", "chaos", "seed", "action_mode"):
                 if getattr(self, name) is not None:
                     raise ConfigurationError(f"--{name}: has no effect on a rule, which runs without agents")
-        for name in ("now", "sheet"):
-            if getattr(self.reading, name) is not None:
-                raise ConfigurationError(f"--{name}: has no effect, because the shop reports its own state")
+        for name in self.reading.given(("now", "sheet")):
+            raise ConfigurationError(f"--{name}: has no effect, because the shop reports its own state")
         for name, rule in invalid_options(self.reading):
             raise ConfigurationError(f"--{name}: {rule}")
         self.for_runtime(None)
