@@ -77,7 +77,7 @@ def assert_notes_are_shown_once(capsys):
 def test_evaluate_shows_the_notes(capsys):
     assert main(["evaluate", *DATA, "--policy", "spt", "--heuristics", "none", "--json", "out.json"]) == 0
     assert_notes_are_shown_once(capsys)
-    assert "'Part' as order" in json.loads(Path("out.json").read_text())["data_notes"][1]
+    assert "order ('Part')" in json.loads(Path("out.json").read_text())["data_notes"][1]
 
 
 def test_deploy_shows_the_notes(ray_session, capsys):

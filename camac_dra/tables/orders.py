@@ -31,7 +31,7 @@ from camac_dra.utils.shop import NO_FAMILY, Shop
 from camac_dra.utils.tabular.header import find_header_with, folded
 from camac_dra.utils.tabular.limits import MAX_BYTES
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
-from camac_dra.utils.tabular.workbook import sheet_names
+from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
 _CHECKSUM_BYTES = 2**22
 _TEXT_LAYOUT = "It is a benchmark's text file, so orders and machines are named from order_0 and machine_0."
@@ -172,13 +172,13 @@ def _open(path: str, options: ReadOptions) -> TextFile:
 
 def _sheet_doubts(path: str, options: ReadOptions) -> list[str]:
     """Return a doubt if several of a workbook's sheets have the required columns, and rows."""
-    found = []
-    for sheet in sheet_names(path, Path(resolve_path(path)).read_bytes()):
+    found, raw = [], Path(resolve_path(path)).read_bytes()
+    for sheet in sheet_names(path, raw) if is_workbook(raw) else ():
         with suppress(TraceError):
             if not OrderTable(path, _open(path, replace(options, sheet=sheet)), options).faults:
                 found.append(sheet)
     doubt = f"{path}: The sheets {listed(found)} all hold orders. Join them, or choose one with --sheet."
-    return [doubt] * (len(found) > 1)
+    return [doubt] if len(found) > 1 else []
 
 
 def _is_table(file: TextFile, options: ReadOptions) -> bool:
@@ -201,6 +201,9 @@ def _read_table(
     table.doubts += known
     if options.limited:
         shop_limits.check_rows(table.path, len(table.cells))
+        if "instance" not in table:  # the usual excess is found without converting any cells
+            limit = shop_limits.MAX_ORDERS if options.plain else shop_limits.MAX_BOOK_ORDERS
+            shop_limits.check_limit(f"{table.path}:", table.cells["order"].nunique(), limit, "orders")
     with np.errstate(over="ignore"), table.deferring():  # the finished shops are checked for overflows
         reading = read_rows(table, name)
     is_lenient = options.lenient or options.legacy or options.live
@@ -209,8 +212,8 @@ def _read_table(
         try:
             _read_table(open_table, replace(options, columns=(*options.columns, *table.offers.items())), name)
         except TraceError as error:
-            later = [line for line in str(error).splitlines() if line not in doubts]
-            doubts += later and [f"To read {listed([*table.offers.values()])}, settle this too:", *later]
+            if later := [line for line in str(error).splitlines() if line not in doubts]:
+                doubts += [f"To read {listed([*table.offers.values()])}, settle this too:", *later]
     refuse_doubts(doubts)
     shops = _build_shops(table.path, options, reading)
     return Orders(shops, table.describe_columns(), tuple(table.notes), tuple(table.doubts))

@@ -106,23 +106,71 @@ def test_different_work_under_one_step_number_is_named(heading):
 
 @pytest.mark.parametrize("heading", ["AVO", "Lfd. Nr."])
 def test_a_column_that_numbers_the_route_is_not_ignored(heading):
-    text = f"Auftrag,{heading},Arbeitsgang,Maschine,H\nA,20,Drehen,b,2\nA,10,Sägen,a,1"
-    flags = [] if heading == "AVO" else offered_flags(refusal(text))[:1]
-    (shop,) = read(text, flags).shops
-    assert (routes(shop), shop.unit) == ({"A": [{"a": 1}, {"b": 2}]}, 3600)
+    text = f"Auftrag,{heading},Arbeitsgang,Maschine,Dauer\nA,20,Drehen,b,2\nA,10,Sägen,a,1"
+    assert routes(read(text, offered_flags(refusal(text))[:1]).shops[0]) == {"A": [{"a": 1}, {"b": 2}]}
 
 
-def test_a_stored_run_may_have_given_h_another_unit():
-    text = "Job,Machine,H\nA,a,2"
-    options = {"flags": ["time=H"], "now": "2024-03-04", "time_unit": "min"}
-    assert (work(read(text, **options)), work(read(text, legacy=True, **options))) == (120, 2)
+@pytest.mark.parametrize(
+    "text",
+    [
+        "Job,Sequence,AFO,Machine,Time\nA,1,300,Saw,2\nA,2,100,Mill,3",
+        "Auftrag,Vorgang,AVO,Maschine,Dauer\nA,10,300,Saw,2\nA,20,100,Mill,3",
+        "Job,Machine,Time,Temp\nA,Saw,2,180\nA,Mill,3,170",
+        "Auftrag,Maschine,Dauer,Termin\nA,Saw,2,KW12\nA,Mill,3,fix",
+        "Job,Machine,Total hours,Qty,UoM\nA,Saw,2,3,EA\nA,Mill,3,3,HR",
+        "Order,Work center,Time,System status\nA,Saw,2,REL  MSPT PRC\nA,Mill,3,REL  GMPS NMAT",
+    ],
+)
+def test_a_side_column_changes_nothing(text):
+    assert routes(read(text).shops[0]) == {"A": [{"Saw": 2}, {"Mill": 3}]}
+
+
+@pytest.mark.parametrize(
+    ("text", "flag"),
+    [
+        ("Job,Machine,L (mm),W (mm),H,Run\nA,Saw,100,20,40,5", "time=H"),
+        ("Job,Machine,H,M\nA,Saw,1,30", "time=H"),
+        ("Auftrag,Maschine,Zeit,Minuten\nA,Saw,08:00,20", "time=Minuten"),
+        ("Job,Machine,Standard,Run\nA,Saw,9001,5", "time=Standard"),
+        ("FA,Order ref,Machine,Time\n1,A,Saw,2\n1,B,Saw,3", "order=FA"),
+        ("Job,AFO,Machine,Time\nA,300,Saw,2\nA,100,Mill,3", "step=AFO"),
+        ("Job,Machine,Time,Machine unit\nA,Saw,2,H\nB,Saw,3,D", "unit=Machine unit"),
+        ("Job,Machine,Time,UoM\nA,Saw,2,H\nB,Saw,3,MIN", "unit=UoM"),
+        ("Job,Machine,Hours,Eckendtermin,Ship date\nA,Saw,2,2025-03-13,2025-03-20", "due=Ship date"),
+        ("Job,Machine,Hours,Setup,Setup unit\nA,a,2,10,min\nB,a,3,1,h\nC,a,3,2,", "setup_unit="),
+    ],
+)
+def test_an_unclear_column_is_only_offered(text, flag):
+    assert flag in offered_flags(refusal(text))
+
+
+@pytest.mark.parametrize("row", ["Total,,,3", ",,Sum:,3"])
+def test_a_total_row_is_the_only_error(row):
+    message = refusal(f"Job,Op,Machine,Time\nA,1,a,1\nB,1,b,2\n{row}")
+    assert re.fullmatch(r".*line 4: time must not be a total \(remove this row\).*", message)
+
+
+def test_a_table_in_windows_1252_is_read():
+    Path("week.csv").write_text("order,machine,minutes\n1,Säge,10\n2,Mill,20\n", encoding="cp1252")
+    assert read_orders("week.csv", ReadOptions()).shops[0].machines == ("Mill", "Säge")
+
+
+def test_the_summary_names_each_role_before_its_heading():
+    layout = read("Job,machine,time,Deadline,Status\nA,a,1,5,open").layout
+    assert layout == "Columns: order ('Job'), machine, time, due ('Deadline'), status."
+
+
+@pytest.mark.parametrize(("limit", "plain"), [("MAX_ORDERS", True), ("MAX_BOOK_ORDERS", False)])
+def test_too_many_orders_are_refused_before_any_cell_is_converted(monkeypatch, limit, plain):
+    monkeypatch.setattr(f"camac_dra.tables.shop_limits.{limit}", 1)
+    assert "2 orders, but the limit is 1" in refusal("Job,Machine,Time\nA,a,1\nB,a,soon", plain=plain)
 
 
 @pytest.mark.parametrize(
     "text",
     [
         "Job,Machine,Run time,Run Time Unit of Meas. Code,Setup,Setup unit\nA,a,12,MINUTES,0.5,H",
-        "FA-Nr.,Maschine,te [min],Menge,tr [h]\nA,a,3,4,0.5",
+        "Auftrag,Maschine,te [min],Menge,tr [h]\nA,a,3,4,0.5",
     ],
 )
 def test_a_setup_has_its_own_unit(text):
@@ -184,7 +232,7 @@ def test_one_refusal_lists_every_doubt():
         ("order,machine,time,Status\nA,a,1,On hold", "'On hold' in 'Status'"),
         ("order,step,machine,time,Status\nA,1,a,1,Done\nA,1,b,1,", "only one of this step's rows"),
         ("order,machine,time,Unit code\nA,a,1,MIN", "'Unit code' may be the unit"),
-        ("Job,Machine,Time,UoM\nA,a,1,H\nA,b,1,PC", "must be a unit of time"),
+        ("Job,Machine,Time,Unit\nA,a,1,H\nA,b,1,PC", "must be a unit of time"),
         ("Job,Machine,Time,Weight,Due\nA,a,1,9 kg,9", "must be a finite number"),
         ("Job,Machine,Time,System status\nA,a,1,REL PCNF", "'REL PCNF' in 'System status'"),
         ("order,machine,time,Predecessors\nA,a,1,\nB,b,1,A", "line 3: 'Predecessors' has 'A'"),
@@ -243,7 +291,7 @@ def test_an_unreadable_guessed_column_can_be_left_out(text, options, flag):
         ("order,machine,time,Capacity\nA,oven,1,2\nB,oven,1,2", False, [{"oven #1": 1, "oven #2": 1}]),
         ("order,machine,time,Slots\nA,oven,1,8\nB,oven,1,8", False, [{"oven": 1}]),
         ("order,machine,time,AVO\nA,a,1,20\nA,b,2,10", False, [{"a": 1}, {"b": 2}]),
-        ("order,machine,time,UoM\nA,a,1,H\nA,b,2,MIN", False, [{"a": 1}, {"b": 2}]),
+        ("order,machine,time,Run time unit\nA,a,1,H\nA,b,2,MIN", False, [{"a": 1}, {"b": 2}]),
         ("order,machine,time,unit\nA,a,1,STD", False, [{"a": 1}]),
         ("order,machine,Minutes,Minutes per 100,Qty,Base qty\nA,a,2,9,10,5", False, [{"a": 20}]),
     ],
@@ -279,10 +327,8 @@ def test_a_plain_job_shop_refuses_what_it_would_ignore(heading):
         ("Job,Machine,Hours/1000 pcs,Qty\nA,a,60,100", 6),
         ("Job,Machine,Time,OpComplete\nA,a,1,TRUE\nB,b,2,FALSE", 2),
         ("Job,Machine,Time,Systemstatus\nA,a,1,FREI RÜCK\nA,b,2,FREI DRUC", 2),
-        ("Job,Machine,Standard,Zeiteinheit\nA,a,1,STD\nA,b,2,MIN", 62),
-        ("Job,Machine,Standard,UoM\nA,a,1,H\nA,b,2,MIN", 62),
-        ("Job,Machine,Minutes,L,W,H,Standard\nA,a,5,40,30,20,DIN 933", 5),
-        ("Job,Machine,Minutes,H (mm)\nA,a,5,20", 5),
+        ("Job,Machine,Vorgabezeit,Zeiteinheit\nA,a,1,STD\nA,b,2,MIN", 62),
+        ("Job,Machine,Minutes,Standard\nA,a,5,DIN 933", 5),
         ("Job,Machine,Time,Done?\nA,a,1,TRUE\nA,b,2,FALSE", 2),
         ("Job,Machine,Time,Order status\nA,a,1,Closed\nA,b,2,\nB,a,4,Open", 4),
     ],
@@ -425,7 +471,7 @@ def test_full_width_steps_sort_among_others_and_keep_their_spelling():
         ("order,step,machine,time\n,10,a,1\nA,20,b,2", {}, "line 2: order must not be empty"),
         ("order,step,machine,time\nA,20,a,1\n,10,b,2", {}, "line 3: order .* where the steps begin again"),
         ("order,step,machine,time\nA,10,a,1\n,20,b,2", {"live": True}, "line 3: order must not be empty"),
-        ("order,machine,time\nA,a,1\n,Total,1", {}, "line 3: order must not be empty"),
+        ("order,machine,time\nA,a,1\n,Total,1", {}, "line 3: time must not be a total"),
         ("Order,Product,Quantity,Due\nA,P1,5,9", {}, "second table, join .*Routes in a second table"),
         ("Product,Step,Machine,Time\nP1,1,a,5", {}, "second table"),
         ("order,machine,Unit/hour,Qty\nA,a,50,100", {}, "must contain time"),

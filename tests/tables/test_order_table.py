@@ -131,7 +131,7 @@ def test_all_columns_are_read_and_described() -> None:
     np.testing.assert_equal([shop.release, shop.due, shop.weight], [[5, 0], [-7, np.inf], [2, 1]])
     for phrase in (
         "2 orders, 3 operations (1 with",
-        "'Job' as order",
+        "order ('Job')",
         "in minutes",
         "by 'Qty'",
         "'Customer'",

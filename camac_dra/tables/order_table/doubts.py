@@ -170,9 +170,8 @@ def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bo
     """Return whether an unused column's ``cells`` (O,) would change the plan if they had ``role``."""
     time = table.headings["time"]
     if role == "step":
-        return not ("step" in table and table.cells["step"].str.contains(r"\d").all()) and _reorders(
-            table, cells
-        )
+        is_numbered = "step" in table and table.cells["step"].str.contains(r"\d").all()
+        return not is_numbered and _reorders(table, heading, cells)
     is_amount = narrowed(cells).str.match(_AMOUNT)
     if role in ("release", "due", "unavailable_until"):
         if role in table or (role == "due" and table.options.plain):
@@ -191,12 +190,13 @@ def _matters(table: OrderTable, role: str, heading: str, cells: pd.Series) -> bo
     return bool((is_amount & ~cells.str.match(_DATE) & (cells != used)).any())
 
 
-def _reorders(table: OrderTable, cells: pd.Series) -> bool:
-    """Return whether ``cells`` (O,) count each order's rows in tens or ones, but not from top to bottom."""
+def _reorders(table: OrderTable, heading: str, cells: pd.Series) -> bool:
+    """Return whether ``cells`` (O,) may number each order's route, but not from top to bottom."""
     numbers, order = pd.Series(floats(cells), cells.index), table.order_keys()
     gaps = numbers.sort_values().groupby(order).diff().dropna()
     is_count = (gaps == 10).mean() > 0.5 or (len(gaps) > 2 and (gaps == 1).all())
-    return bool(is_count and (numbers.groupby(order).diff() < 0).any())
+    is_route = (is_count and numbers.min() <= 10) or re.match("(?i)a[fv]o|opr.?seq", heading)
+    return bool(is_route and (numbers.groupby(order).diff() < 0).any())
 
 
 def _has_similar_time(times: pd.Series, operation: pd.Series) -> pd.Series:

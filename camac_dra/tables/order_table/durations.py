@@ -37,10 +37,9 @@ def read_durations(tables: Mapping[str, OrderTable], has_dates: bool) -> tuple[d
         TraceError: a cell is not a duration, or a unit is needed but unknown.
     """
     table = tables["time"]
-    row_units = {"time": _row_units(table, "unit", "time")}
-    if "setup" in table:
-        own = _row_units(table, "setup_unit", "setup")
-        row_units["setup"] = np.where(np.isnan(own), row_units["time"], own)
+    row_units = dict.fromkeys(("time", "setup"), _row_units(table, "unit", "time"))
+    if "setup_unit" in table:
+        row_units["setup"] = _row_units(table, "setup_unit", "setup")
     parsed = {role: _parse(tables[role], role, row_units.get(role, np.nan)) for role in tables}
     stated = [role for role, (_, units, _) in parsed.items() if np.isfinite(units).any()]
     given = seconds_in(table.options.time_unit or "")
@@ -96,14 +95,14 @@ def _row_units(table: OrderTable, role: str, of_role: str) -> np.ndarray:
     unknown = np.full(len(table.cells), np.nan)
     if role not in table:
         return unknown
-    cells, heading = table.cells[role], folded(table.headings[role])
+    cells = table.cells[role]
     units = _units_of(cells if table.options.legacy else cells.replace(_GERMAN_HOURS, "h", regex=True))
     wrong = np.isnan(units) & (cells != "")
     has_no_clear_unit = np.isnan(units[cells.str.lower() != "m"]).all()
     if wrong.any() and (table.options.plain or has_no_clear_unit):
         table.ignore(role, f"{table.example(role, wrong)} is not a unit of time")
         return unknown
-    if has_no_clear_unit and heading in (("unit",) if table.is_named(role) else ("unit", "uom", "einheit")):
+    if has_no_clear_unit and folded(table.headings[role]) == "unit":
         table.ignore(role, "'m' may mean metres (for minutes, write min)")
         return unknown
     with table.deferring(role):
@@ -111,9 +110,9 @@ def _row_units(table: OrderTable, role: str, of_role: str) -> np.ndarray:
         if of_heading := unit_in(table.headings[of_role]):
             rule = f"must agree with the heading {shown(table.headings[of_role])}"
             table.refuse(np.isfinite(units) & (units != of_heading), role, rule)
-    if np.nanmin(units) == np.nanmax(units):
-        return np.full(len(units), np.nanmin(units))
-    return units
+        elif role == "setup_unit":  # or a set-up would get the unit of the times
+            table.refuse(np.isnan(units) & (table.numbers_or_nan("setup") > 0.0), role, "must not be empty")
+    return np.full(len(units), np.nanmin(units)) if np.nanmin(units) == np.nanmax(units) else units
 
 
 def _units_of(cells: pd.Series) -> np.ndarray:

@@ -34,15 +34,13 @@ _WORK = "(processing|process|proc|run|operation|op|task|machine|machining|produc
 _PIECE = "(piece|pc|unit|part|item)"
 _PRODUCT = r"products?|items?|parts?|articles?|materials?|sku|artikel\w*|routes?|routings?"
 _PER_SEVERAL = r"(?i)(?:per|/)[ _]?(\d+(?:[,. ]000)?)[ _]?(?:pieces|pcs|units|parts|items)?"
-_UNIT = r"(time)?(unit|uom)(ofmeas\w*)?"
+_UNIT = r"(unit|uom)(ofmeas\w*)?"
 _WHEN = "(date|time|datetime|at|by|on)?"
-_LATER = "(?#later)"  # marks the patterns that stored runs of releases up to 0.5.0 do not know
 # The patterns of a role are in order of preference.
 _USUAL = {
     "instance": ["instance"],
-    "order": [_ORDER + _ID, f"{_ORDER}(name|s)", f"{_LATER}fa{_ID}"],
+    "order": [_ORDER + _ID, f"{_ORDER}(name|s)"],
     "step": [
-        f"{_LATER}(avo|afo|oprseq){_ID}",
         f"({_OPERATION}|step|task|route|routing|process)(seq|sequence|order){_ID}",
         f"(route|routing|process)?step{_ID}|(seq|sequence){_ID}|{_OPERATION}(no|nr|num|number|index|idx)",
         f"{_OPERATION}(id|nummer)",
@@ -58,19 +56,17 @@ _USUAL = {
     "time": [
         f"{_PLANNED}{_WORK}?(time|duration)s?(per{_PIECE})?|dauer|bearbeitungszeit",
         f"total{_WORK}?(time|duration)|hours|hrs|minutes|mins|seconds",
-        f"{_LATER}(vorgabe|stück)?zeit|tetime|standard|h",  # te and tr count only with a unit
     ],
-    "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit", f"{_LATER}{_WORK}{_UNIT}|uom|einheit"],
-    "setup_unit": [f"{_LATER}setup{_UNIT}"],
+    "unit": ["(time|duration)(units?|uom)|zeiteinheit", "unit"],
+    "setup_unit": [],  # see `_NEWER`
     "quantity": [f"{_ORDER}?(quantity|qty)|pieces|pcs|menge|stückzahl", "(lot|batch)(size|quantity|qty)"],
     "base_quantity": [],  # it must be named
-    "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit", f"{_LATER}trtime"],
+    "setup": [f"{_PLANNED}(setup|changeover)(time|duration)?s?|rüstzeit"],
     "family": [f"setup(family|group|class){_ID}", f"(product|part|job)?family{_ID}"],
     "release": [f"{_ORDER}?(released?|ready|earlieststart){_WHEN}s?|freigabe", f"{_ORDER}?arrival{_WHEN}"],
     "due": [
         f"{_ORDER}?due{_WHEN}s?",
         f"({_ORDER}|delivery)?deadline{_WHEN}|(delivery|promised?|required|need(by)?)date|liefertermin",
-        f"{_LATER}(eckend)?termin|basicfinishdate",
     ],
     "weight": ["(job|tardiness|priority)?weights?"],
     "places": ["places", f"({_MACHINE}|{_CENTRE}|job)?slots|parallel({_MACHINE}s|slots|capacity)"],
@@ -84,6 +80,13 @@ _USUAL = {
     "best_known": ["bestknown"],
     "optimal_start": ["optimalstart"],
 }
+# Patterns that rank last, and that stored runs of releases up to 0.5.0 do not know
+_NEWER = {
+    "time": ["(vorgabe|stück)zeit|tetime"],  # te and tr count only with a unit
+    "setup": ["trtime"],
+    "unit": [f"{_WORK}time{_UNIT}"],
+    "setup_unit": [f"setup(time)?{_UNIT}"],
+}
 ROLES = tuple(_USUAL)
 # Words that suggest a role in a heading that is not recognised. The first entry that fits decides.
 _SUGGESTIONS = (
@@ -96,7 +99,7 @@ _SUGGESTIONS = (
     ("", r"done|completed?(?! by)|scrap\w*|reject\w*|created|stamp|zone|lead|(order|entry) date|operators?"),
     ("", r"capacity (in )?(h|hrs?|hours|min|kg|t|l)"),
     ("", r"sales amount|amount (eur|usd)|thickness|set ?up sheet|parts list|updated|(print|invoice) date"),
-    ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)|^h (mm|cm|in)"),
+    ("", r"rate|costs?|price|per (h|hr|hour|day|shift|week)"),
     ("places", r"(number|num|no) (of )?machines|machine (count|qty|quantity)"),
     ("quantity", r"qty|quantit\w+|\w*menge|anzahl|stk|losgr\w+|cantidad|^(ordered|cycles)$"),
     ("unit", r"uom|(?<!per )unit$|unit (of|code)|\w*einheit"),
@@ -104,7 +107,7 @@ _SUGGESTIONS = (
     ("setup", r"(set|start) ?ups?|change ?overs?|rüst\w*|set (time|hours|hrs)|prep|prepar\w+|tear ?down"),
     ("release", r"(eck)?start\w*|release\w*|arriv\w*|availab\w*|ready|earliest|not before|material date"),
     ("due", r"ends?|finish\w*|dates?|due|deadline"),
-    ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minutes?|secs?|seconds?|days"),
+    ("time", r"times?|durations?|\w*dauer|\w*zeit|h|hrs?|hours?|mins?|minute[ns]?|secs?|seconds?|days"),
     ("quantity", r"pieces|pcs|units|parts|count|amount|demand|batches|stück\w*|(lot|batch|order) size"),
     ("due", r"ship\w*|promis\w*|deliver\w*|need\w*|required|by|\w*termin|\w*datum"),
     ("machine", r"machines?|resources?|equipment|(work ?)?(cent(er|re)|station)"),
@@ -142,9 +145,7 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hin
     named = dict(options.columns)
     taken = {role: _find(place, headings, role, heading) for role, heading in named.items() if heading}
     free = (index for index in range(len(headings)) if index not in taken.values())
-    has_size = not {"l", "w", "b"}.isdisjoint(map(folded, headings))  # beside these, "H" is no time
-    meant = ["Height" if has_size and folded(heading) == "h" else heading for heading in headings]
-    usual = {index: _usual_role(meant[index], options.legacy) for index in free}
+    usual = {index: _usual_role(headings[index], options.legacy) for index in free}
     matching = Matching(taken)
     for role in (role for role in ROLES if role not in named and options.supports(role)):
         ranks = {index: rank for index, (found, rank) in usual.items() if found == role}
@@ -152,7 +153,7 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hin
             continue
         if ranks:
             _choose(headings, role, ranks, options.plain, matching)
-    rivals = {index: _suggested_role(meant[index]) for index in usual if headings[index]}
+    rivals = {index: _suggested_role(headings[index]) for index in usual if headings[index]}
     if missing := [role for role in REQUIRED if role not in taken]:
         first = {"order" if role == UNKNOWN else role: index for index, role in reversed(rivals.items())}
         likely = {role: first[role] for role in missing} if first.keys() >= set(missing) else {}
@@ -160,9 +161,10 @@ def match_columns(place: str, headings: Sequence[str], options: ReadOptions, hin
             f"{role}={shell.join([headings[likely[role]]]) if likely else 'HEADING'}" for role in missing
         )
         may_be_half = missing == ["machine", "time"] or any(_has_word(_PRODUCT, name) for name in headings)
+        advice = _SECOND_TABLE if may_be_half else ""
         matching.guesses.append(
             f"{', '.join(missing)}, got {listed(headings)}. Each row must be one operation. Rename the "
-            f"columns, or name them, as in --columns {','.join(names)}.{_SECOND_TABLE * may_be_half}"
+            f"columns, or name them, as in --columns {','.join(names)}.{advice}"
         )
         taken |= likely
     matching.guesses = [f"{place}: the header must contain {guess}{hint}" for guess in matching.guesses]
@@ -270,7 +272,7 @@ def _choose(
     if plain and is_standard and role not in REQUIRED:  # such a table is complete without a doubtful column
         is_vague = role == "step" and ranks[chosen[0]] == len(_USUAL[role]) - 1
         chosen = [] if is_vague or (role == "step" and len(chosen) > 1) else chosen[:1]
-    if len(chosen) > 1 and (role in ("places", "status") or _LATER in _USUAL[role][ranks[chosen[0]]]):
+    if len(chosen) > 1 and role in ("places", "status"):
         return  # their cells are checked later
     if len(chosen) > 1:
         distinct = (headings[index] for index in chosen[:_MAX_LISTED] if headings.count(headings[index]) == 1)
@@ -296,8 +298,8 @@ def _usual_role(heading: str, legacy: bool = False) -> tuple[str, int]:
         spellings += [(before + after, _TIMED), (f"{before}time{after}", _TIMED)]  # "Run hours" is a run time
     for spelling, roles in spellings:
         for role in roles:
-            for rank, pattern in enumerate(_USUAL[role]):
-                if re.fullmatch(pattern, spelling) and not (legacy and _LATER in pattern):
+            for rank, pattern in enumerate(_USUAL[role] + ([] if legacy else _NEWER.get(role, []))):
+                if re.fullmatch(pattern, spelling):
                     return role, rank
     return "", 0
 

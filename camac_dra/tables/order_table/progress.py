@@ -19,7 +19,7 @@ _DONE = (
 _OPEN = (
     rf"{NOT_RUNNING}|0 ?%|open(ed)?|new|created|planned|scheduled|released|ready|waiting|pending|queued"
     r"|not started|to ?do|late|on time|offen|geplant|freigegeben|firm( planned)?|waiting for another \w+"
-    r"|(rel|crtd|frei|er[oö]f)( +(prt|prc|macm|setc|druc|vokl|mabs|abrv))*"  # SAP's codes
+    r"|(rel|crtd|frei|er[oö]f)( +(prt|prc|macm|mspt|nmat|gmps|setc|druc|vokl|mabs|fmat|abrv))*"  # of SAP
 )
 _BEGUN = rf"{_DONE}|in[ _]pro(gress|cess)|started|running|wip|on hold"
 _QUESTION = rf"(?i)(is|op|operation)?[ _]?({_DONE})\??"  # a heading under which yes means done

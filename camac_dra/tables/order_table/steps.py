@@ -24,11 +24,12 @@ def continue_orders(table: OrderTable) -> None:
     """Give each operation without an order to the order above it, except in a running shop.
 
     Raises:
-        TraceError: such a row's step is lower than the one above it, so it may begin another order.
+        TraceError: a row is a total, or may begin another order as its step is lower than the one above.
     """
     cells = table.cells.replace({"order": dict.fromkeys(_DITTO_MARKS, "")})
+    is_total = (cells["order"] + " " + cells["machine"]).str.strip().str.fullmatch(_TOTAL)
+    table.refuse(is_total, "time", "must not be a total (remove this row)")
     is_operation = (cells[[role for role in ("step", "machine", "time") if role in table]] != "").all(axis=1)
-    is_operation &= ~cells["machine"].str.fullmatch(_TOTAL)
     is_continued = is_operation & (cells["order"] == "") & (cells["order"] != "").cummax()
     if table.options.live or not table.options.limited or not is_continued.any():
         return

@@ -213,11 +213,7 @@ class OrderTable(Trace):
 
     def describe_columns(self) -> str:
         """Return a sentence that says which heading has which role."""
-        pairs = self.headings.items()
-        parts = [
-            role if folded(heading) == role else f"{shown(heading)} as {role}" for role, heading in pairs
-        ]
-        return f"Columns: {', '.join(parts)}."
+        return f"Columns: {', '.join(map(self._label, self.headings))}."
 
     def _use_cells(self, cells: pd.DataFrame, notes: Sequence[str] = ()) -> None:
         """Set the attributes, given the text of each role and any ``notes`` on the file."""
@@ -233,8 +229,6 @@ class OrderTable(Trace):
             name = given.removesuffix(headings.CONFIRMED)
             if name and headings.unit_in(name) and folded(name) != folded(self.headings[role]):
                 self.headings[role] = name
-        if folded(self.headings["time"]) == "h" and not self.options.legacy:
-            self.headings["time"] += " (h)"
         optional = [role for role in indices if role not in ("instance", *headings.REQUIRED)]
         cells = cells.assign(**{role: narrowed(cells[role]) for role in _NUMERIC if role in indices})
         is_missing = {role: _is_missing(cells[role], role) for role in indices}
