@@ -50,28 +50,29 @@ def with_data(
     from camac_dra.training.data_sizes import dotted_names, with_data_sizes
 
     settings = list(dotted_names(overrides))
-    guess = trains and is_stored
-    chosen = None if path is None else _select_file(config, path, flags or {}, settings, trains, guess)
+    chosen = None
+    if path is not None:
+        chosen = _select_file(config, path, flags or {}, settings, trains=trains, guess=trains and is_stored)
     return with_data_sizes(config, overrides, chosen, trains=trains, is_stored=is_stored)
 
 
 def _select_file(
-    config: Config, path: str, flags: Mapping[str, Any], settings: Collection[str], trains: bool, guess: bool
+    config: Config, path: str, flags: Mapping[str, Any], fixed: Collection[str], *, trains: bool, guess: bool
 ) -> Config:
     from camac_dra.environment.dynamics_api import dynamics_class
 
     stored = config.environment.dynamics.options
-    if READING in stored and not any(name.endswith(READING) for name in settings):  # it was the former file's
+    if READING in stored and not any(name.endswith(READING) for name in fixed):  # it was the former file's
         current = {READING: CURRENT_READING}
         test = {"evaluation": stored.get("evaluation", {}) | current}
         config = config.with_value(OPTIONS, stored | test | (current if trains else {}))
-    problem = with_order_flags(config.environment, path, flags, settings, trains=trains)
+    problem = with_order_flags(config.environment, path, flags, fixed, trains=trains)
     if trains and os.path.isfile(path):  # later commands may run in another folder
         path = os.path.abspath(path)
     if problem.dynamics.family == "sessions":  # its settings have their own section
         from camac_dra.environment.scenarios.smart_grid.own_site import with_sessions
 
-        return with_sessions(config, path, settings, trains=trains, guess=guess)
+        return with_sessions(config, path, fixed, trains=trains, guess=guess)
     if (selection := dynamics_class(problem).select_data(problem, path, trains=trains)) is None:
         raise ConfigurationError(
             f"--data: {problem.factory or problem.dynamics.kind!r} takes its input from the environment "
@@ -82,7 +83,7 @@ def _select_file(
 
     def select(options: Mapping[str, Any], chosen: Mapping[str, Any], prefix: str) -> dict[str, Any]:
         """Apply the selection, but keep a filter, such as instances, that the command line sets."""
-        given = {name: options[name] for name in chosen if f"{prefix}.{name}" in settings}
+        given = {name: options[name] for name in chosen if f"{prefix}.{name}" in fixed}
         return {**options, **chosen, **{name: value for name, value in given.items() if not chosen[name]}}
 
     options = select(problem.dynamics.options, shared, OPTIONS) if trains else dict(problem.dynamics.options)
@@ -90,7 +91,7 @@ def _select_file(
     options["evaluation"] = select(options.get("evaluation", {}), for_test, TEST_OPTIONS)
     episodes = "training.evaluation_episodes"
     config = config.with_value(OPTIONS, options)
-    return config if episodes in settings or not num_episodes else config.with_value(episodes, num_episodes)
+    return config if episodes in fixed or not num_episodes else config.with_value(episodes, num_episodes)
 
 
 def print_data_notes(config: Config, *, trains: bool) -> None:

@@ -1,11 +1,12 @@
 """Fits a configuration to its scenario's data, and refuses the overrides that the data would undo."""
 
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import nullcontext, suppress
 from typing import Any
 
 from camac_dra.environment.dynamics_api import dynamics_class, fit_run_to_data, make_room_for_data
 from camac_dra.utils.config.validation import plain
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, SizeError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.scenarios import OPTIONS, TEST_OPTIONS
 
@@ -28,7 +29,8 @@ def with_data_sizes(
     if not is_stored or selected is not None or any(name.startswith("environment") for name in settings):
         chosen = make_room_for_data(chosen, settings, trains=trains)
     if not trains and (not is_stored or selected is not None):  # training checks only a new run's data
-        scenario.check_data(chosen.environment.held_out())
+        with suppress(SizeError) if is_stored else nullcontext():
+            scenario.check_data(chosen.environment.held_out())
     played = chosen if trains else chosen.held_out()
     _refuse_unused_options(chosen, settings, trains=trains)
     if not scenario.data_sizes(played.environment):

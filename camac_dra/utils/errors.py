@@ -62,6 +62,10 @@ class TraceError(CamacError, ValueError):
     """
 
 
+class SizeError(TraceError):
+    """A file does not fit the size of a new run. A stored run keeps its size, and is not refused."""
+
+
 class TopologyError(CamacError, ValueError):
     """A graph is malformed, or an edge names an agent that does not exist."""
 

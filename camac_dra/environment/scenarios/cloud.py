@@ -56,7 +56,7 @@ from camac_dra.environment.scenarios.cloud_workload import (
     shuffled_indices,
 )
 from camac_dra.tables.trace_cache import read_cached
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import SizeError, TraceError
 from camac_dra.utils.schema.base import BUILTIN, Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -133,7 +133,7 @@ class Cloud(Dynamics):
         options = cls.options_of(problem)
         count = len(Workload.read(options.hosts, options.pods, is_new=True).hosts)
         if count < problem.num_agents and not options.hosts.startswith(BUILTIN):
-            raise TraceError(
+            raise SizeError(
                 f"{options.hosts}: has {count} hosts, not {problem.num_agents}. Pass "
                 f"--environment.num_agents {count}, or repeat hosts with a column 'count'"
             )

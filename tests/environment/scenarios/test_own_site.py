@@ -112,6 +112,13 @@ def test_no_size_passes_caltechs_transformer_on(size: str | None) -> None:
         with_data(build_config("smart_grid", {}, size), "sessions.csv", {}, trains=True)
 
 
+@pytest.mark.usefixtures("garage")
+def test_a_new_stored_run_is_not_told_that_its_limits_are_estimated(caplog: pytest.LogCaptureFixture) -> None:
+    warn_once.cache_clear()
+    assert main(["--scenario", "smart_grid", "--data", "sessions.csv", "--storage", "kept"]) == 2
+    assert "estimated" not in caplog.text
+
+
 @pytest.mark.slow
 @pytest.mark.usefixtures("garage")
 def test_a_stored_run_with_estimated_limits_is_found_without_them() -> None:

@@ -97,9 +97,9 @@ def _replace_shipped_site(config: Config, fixed: Collection[str], *, trains: boo
     missing = {path: power for path, power in needed.items() if not any(is_within(one, path) for one in kept)}
     flags = " ".join(f"--{path}.power {power}" for path, power in missing.items())
     advice = f"Pass the real ones, in kW. These would charge every car evenly over its stay: {flags}"
-    if missing and not (guess or {*table.stations} <= {*caltech.environment.agent_ids}):
-        raise ConfigurationError(f"--data: sessions do not give the power limits. {advice}")
-    if missing:
+    if missing and not guess:
+        if not {*table.stations} <= {*caltech.environment.agent_ids}:
+            raise ConfigurationError(f"--data: sessions do not give the power limits. {advice}")
         warn_once(f"--data: the power limits are estimated. {advice}")
     sizes |= {path: {"power": float(power)} for path, power in missing.items()}
     if sessions.price is None and not sessions.tariff:
