@@ -22,11 +22,10 @@ from camac_dra.tables.inference.durations import are_held, names_held_units, uni
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
-from camac_dra.tables.io.files import MAX_STRAY_LINES
 from camac_dra.tables.rows.clock_changes import remove_clock_shifts
-from camac_dra.tables.rows.selection import Rows, held_until_changed, job_ids
+from camac_dra.tables.rows.selection import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
-from camac_dra.tables.table import Table, count_rows
+from camac_dra.tables.table import MAX_DROPPED, Table, count_rows
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
 
@@ -34,6 +33,8 @@ _MIN_HELD_STEPS = 0.1  # rows without a size are jobs only if they last more tha
 _MAX_SUBSTEPS = 12  # a step is split into at most this many for jobs shorter than a step
 _INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
 _OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
+_MAX_STRAYS = 5  # overdue rows that may still be exceptions
+_JOB_ID = r"(?i)job[ _.-]?(\w*id|n[or]\b|num|name|code|key|ref)|(\b|_)job$"
 _YEAR = 365 * DAY
 _MAX_YEARS = 2  # of plain times in seconds; more suggests milliseconds
 _ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to 00:14
@@ -58,7 +59,7 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
     _set_form(grid, rows, roles, choice, table)
     set_step(grid, rows, choice, roles, notes)
     if grid.form is Form.SPREAD:
-        _spread(grid, rows, table)
+        _spread(grid, rows, notes)
     if grid.form in LASTING:
         operands = [name for formula in rows.end for name in re.split(" [-/] ", formula)]  # End - Start
         for name in (*rows.end, *operands, *roles.when.began):
@@ -69,8 +70,8 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, table: Table) -> Grid
         option = shell.quote(f"sum:{','.join(one.name for one in roles.amounts)}")
         table.doubt(
             "the rows seem to be jobs, but no column gives their runtime or end, so the capacity cannot be "
-            "computed. Add one, or name it with --time START,END. If the amounts are used up, pass "
-            f"--amount {option}"
+            "computed. Add or correct one: END, as in --time START,END, must follow START in nearly all "
+            f"rows. If the amounts are used up, pass --amount {option}"
         )
     return grid
 
@@ -79,11 +80,12 @@ def _lack_runtimes(grid: Grid, rows: Rows, roles: Roles, table: Table) -> bool:
     """Return whether the rows request units such as GPUs, without saying for how long."""
     if roles.how or rows.counted or grid.form in LASTING:
         return roles.how == "held" and rows.durations is None
-    ids = job_ids(table)
-    is_log = ids is not None and ids.distinct > len(ids.codes) / 2 and "job" in ids.name.casefold()
+    ids = [one for one in table.columns if re.search(_JOB_ID, one.name)]
+    is_log = any(one.distinct > len(one.codes) / 2 for one in ids)
     submitted = is_submission(roles.when.names[0])
     if not names_held_units(roles):
-        return is_log and (submitted or not roles.counts_rows) and rows.durations is None and are_held(roles)
+        used_up = roles.counts_rows or any(adds_up(one.name) for one in roles.amounts)
+        return is_log and (submitted or not used_up) and rows.durations is None and are_held(roles)
     begin = roles.when.has_topic("start") and not roles.readings
     return grid.form is Form.EVENTS or ((is_log or begin or submitted) and rows.durations is None)
 
@@ -158,7 +160,7 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, table: Table, *, howeve
         if grid.form is Form.STEPS and np.median(steps) > 0:
             grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
-        rows.durations = _resolve_open_ends(rows, durations, grid.step, table)
+        rows.durations = _resolve_open_ends(rows, durations, grid.step, roles, table)
         _divide_by_runtime(rows, roles, rows.durations * roles.when.unit, table.notes)
 
 
@@ -183,29 +185,39 @@ def _are_spread(grid: Grid, rows: Rows) -> bool:
     return bool((steps > 1.05).any() or (rows.sessions and np.median(known) < 1.0 - _ONE_STEP))
 
 
-def _spread(grid: Grid, rows: Rows, table: Table) -> None:
+def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     """Spread the amount in each row, such as kWh, evenly over the time between the row's start and end."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
-    _leave_out_endless(rows, ~np.isfinite(steps), np.nansum(rows.amounts, axis=1), table)
+    if (unknown := ~np.isfinite(steps)).any():
+        notes.append(f"{count_rows(unknown)} no usable end in {abridge(rows.end)}: counted at the start.")
     steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
     rows.durations = steps * grid.step
     rows.amounts = rows.amounts / steps[:, None]
 
 
-def _resolve_open_ends(rows: Rows, durations: np.ndarray, step: float, table: Table) -> np.ndarray:
+def _resolve_open_ends(
+    rows: Rows, durations: np.ndarray, step: float, roles: Roles, table: Table
+) -> np.ndarray:
     """Return each job's duration (J,). A job without an end runs until the table ends.
 
-    It is unusable if it would then run much longer than any finished job. All such jobs are unusable if most
-    would run longer than nearly all finished ones.
+    All such jobs are unusable if most would then run much longer than any finished job. A few overdue jobs
+    are unusable only if they would change the demand, and the user has not said that jobs hold their units.
     """
     unknown = np.isnan(durations)
     table.count_unknown_loss(f"{count_rows(unknown)} no usable duration in {abridge(rows.end)}", unknown)
     running = np.isinf(durations)
     filled = np.where(running, rows.times.max() + step - rows.times, np.nan_to_num(durations))
-    long, longest = np.quantile(durations[np.isfinite(durations)], [0.99, 1.0])
-    are_missing = (filled[running] > long).sum() > max(MAX_STRAY_LINES, running.sum() / 2)
-    overdue = running & (are_missing | (filled > _OVERDUE * longest))
-    _leave_out_endless(rows, overdue, filled * np.nansum(rows.amounts, axis=1), table)
+    overdue = running & (filled > _OVERDUE * durations[np.isfinite(durations)].max())
+    work = filled * np.nansum(rows.amounts, axis=1)
+    remedy = "pass --amount held:COLUMN"
+    if overdue.sum() > max(_MAX_STRAYS, running.sum() / 2):
+        overdue, remedy = running, "enter the time of the export as their end"
+    elif roles.how == "held" or 100.0 * work[overdue].sum() <= MAX_DROPPED * work.sum():
+        overdue[:] = False
+    if overdue.any():
+        problem = f"{count_rows(overdue)} no usable end in {abridge(map(repr, rows.end), ' and ')}"
+        table.notes.append(f"{problem}: left out.")
+        table.losses[f"{problem} (if they still run, {remedy})"] = work[overdue].sum() / (work.sum() or 1.0)
     for affected, description in (
         (running & ~overdue, "no end yet: such jobs are assumed to run until the table ends"),
         (durations == 0.0, "no runtime, like a job that never started: such rows add no demand"),
@@ -214,12 +226,3 @@ def _resolve_open_ends(rows: Rows, durations: np.ndarray, step: float, table: Ta
         if affected.any():
             table.notes.append(f"{count_rows(affected)} {description}.")
     return np.where(overdue, 0.0, filled)
-
-
-def _leave_out_endless(rows: Rows, endless: np.ndarray, demand: np.ndarray, table: Table) -> None:
-    """Clear the amounts of the ``endless`` rows (J,), and count their ``demand`` (J,) as lost."""
-    if endless.any():
-        problem = f"{count_rows(endless)} no usable end in {abridge(map(repr, rows.end), ' and ')}"
-        table.notes.append(f"{problem}: left out.")
-        table.losses[problem] = demand[endless].sum() / (demand.sum() or 1.0)
-        rows.amounts[endless] = 0.0

@@ -21,6 +21,7 @@ from camac_dra.utils.errors import TraceError, check_one_of
 from camac_dra.utils.tabular.decimals import OTHER
 from camac_dra.utils.tabular.layout import plain_heading
 
+MAX_DROPPED = 2.0  # per cent of the demand that unusable rows may hold by default
 _MAX_UNUSABLE_SHARE = 0.2  # of the rows
 
 
@@ -209,7 +210,7 @@ class Table:
         """Add a doubt if unusable rows cost more than ``limit`` per cent of the demand, by default 2."""
         if limit is not None and not 0.0 <= limit <= 100.0:
             raise TraceError(f"--max_dropped: must be a percentage from 0 to 100, got {limit:g}")
-        if (lost := 100.0 * min(sum(self.losses.values()), 1.0)) > (2.0 if limit is None else limit):
+        if (lost := 100.0 * min(sum(self.losses.values()), 1.0)) > (MAX_DROPPED if limit is None else limit):
             faults = "; ".join(fault for fault, share in self.losses.items() if share)
             remedy = f"Correct them, or pass --max_dropped {np.ceil(lost):g} to leave them out"
             self.doubt(f"{faults}. That is about {lost:.1f}% of the demand. {remedy}")

@@ -269,6 +269,11 @@ def work(table: pd.DataFrame, **options: Any) -> float:
     return float(log.size @ log.runtime / 3600)
 
 
+def test_round_runtimes_of_hours_may_be_minutes() -> None:
+    with pytest.raises(TraceError, match="'runtime' has no time unit"):
+        read(jobs().assign(runtime=[900, 900, 1800] * 200))
+
+
 def test_runtimes_of_days_may_be_minutes() -> None:
     table = jobs().assign(runtime=np.random.default_rng(1).lognormal(8.0, 1.0, 600).round())
     with pytest.raises(TraceError, match="'runtime' has no time unit"):
@@ -304,20 +309,60 @@ def test_spare_rows_are_no_loss_but_blanks_in_a_busy_column_are() -> None:
         read(wide)
 
 
-def test_a_placeholder_is_no_demand() -> None:
+@pytest.mark.parametrize("pattern", ["weekends", "one team's weekends", "counts from 1"])
+def test_blanks_that_mean_zero_are_no_loss(pattern: str) -> None:
     table = daily()
-    table.loc[50, "gpu_hours"] = 99_999
-    assert read(table).amounts.sum() == table["gpu_hours"].sum() - 99_999
+    blank = pd.to_datetime(table["date"]).dt.day_of_week > 4
+    if pattern == "one team's weekends":
+        blank &= table["team"] == "ml"
+    elif pattern == "counts from 1":
+        blank = pd.Series(np.arange(300) % 5 == 2)
+        table["gpu_hours"] = table["gpu_hours"] % 9 + 1
+    table.loc[blank, "gpu_hours"] = None
+    assert read(table).amounts.sum() == table["gpu_hours"].sum()
 
 
-def test_a_job_that_is_listed_again_counts_once() -> None:
+def test_scattered_blanks_are_missing_amounts() -> None:
+    table = daily()
+    table.loc[2::5, "gpu_hours"] = None
+    with pytest.raises(TraceError, match="60 of 300 rows have no amount"):
+        read(table)
+
+
+def test_a_few_overdue_jobs_may_still_run() -> None:
     table = timed_jobs()
+    table["end_time"] = table["submit_time"] + pd.to_timedelta(hours := table.pop("runtime_hours"), unit="h")
+    table.loc[[450, 480, 510], "end_time"] = None
+    so_far = (table["submit_time"].max() - table["submit_time"]) / pd.Timedelta("1h")
+    with pytest.raises(TraceError, match="if they still run, pass --amount held:"):
+        read(table)
+    expected = table["gpus"] @ hours.where(table["end_time"].notna(), so_far)
+    assert work(table, amount="held:gpus") == pytest.approx(expected, rel=0.01)
+
+
+def test_an_unusable_end_is_explained() -> None:
+    table = jobs().assign(end=START)
+    with pytest.raises(TraceError, match="must follow START in nearly all rows"):
+        read(table, time="submit_time,end", amount="held:gpus")
+
+
+def test_daily_gpu_hours_need_no_runtime_beside_an_id() -> None:
+    table = daily().assign(job_id=range(300))
+    assert read(table).amounts.sum() == table["gpu_hours"].sum()
+
+
+def test_an_amount_of_nines_counts() -> None:
+    table = daily()
+    table.loc[50, "gpu_hours"] = 9999
+    assert read(table).amounts.sum() == table["gpu_hours"].sum()
+
+
+@pytest.mark.parametrize("heading", ["job_id", "job", "id"])
+def test_rows_with_the_same_id_and_start_all_count(heading: str) -> None:
+    table = timed_jobs().rename(columns={"job_id": heading})
     expected = table["gpus"] @ table["runtime_hours"]
-    assert work(pd.concat([table, table[300:]])) == expected
-    with_earlier_export = pd.concat([table[300:].assign(runtime_hours=0.5), table])
-    with pytest.raises(TraceError, match=r"300 of 900 rows .* the same 'job_id'"):
-        read(with_earlier_export)
-    assert work(with_earlier_export, max_dropped=10) == expected
+    assert work(table.loc[table.index.repeat(table["gpus"])].assign(gpus=1), agent="team") == expected
+    assert work(pd.concat([table.assign(node=node) for node in "ab"]), agent="team") == 2 * expected
 
 
 def test_tasks_and_later_runs_of_a_job_all_count() -> None:
@@ -328,10 +373,31 @@ def test_tasks_and_later_runs_of_a_job_all_count() -> None:
 
 
 @pytest.mark.parametrize(
+    ("heading", "others"),
+    [
+        ("gpu_hours", {"currency": ["EUR", "USD"]}),
+        ("cost_usd", {"currency": ["EUR", "USD"]}),
+        ("usage", {"business_unit": ["B", "S", "M"]}),
+        ("kwh", {"unit": ["A", "B", "H"]}),
+        ("usage", {"unit": ["B", "H"]}),
+        ("usage", {"mem_unit": ["GB", "MB"]}),
+        ("usage", {"mem": [1, 2, 3], "unit": ["GB", "MB"]}),
+        ("usage", {"unit": ["kWh", "kwh"]}),
+        ("usage", {"unit": ["h", "hours", "Hour"]}),
+    ],
+)
+def test_other_columns_units_and_other_spellings_are_no_doubt(heading: str, others: dict[str, Any]) -> None:
+    table = daily().rename(columns={"gpu_hours": heading})
+    table = table.assign(**{name: np.resize(cells, 300) for name, cells in others.items()})
+    assert read(table, amount=heading, agent="team", resource="none").amounts.sum() == table[heading].sum()
+
+
+@pytest.mark.parametrize(
     ("heading", "column", "cells"),
     [
         ("energy", "unit", ["kWh", "kWh", "MWh"]),
         ("energy", "unit", ["kWh", "MWh"]),
+        ("memory", "memory_unit", ["GB", "GB", "MB"]),
         ("cost", "currency", ["EUR", "USD"]),
         ("energy", "energy", ["50 kW", "70 kWh"]),
     ],
@@ -351,15 +417,26 @@ def hourly_prices() -> pd.DataFrame:
     return pd.DataFrame({"time": pd.date_range(START, periods=100, freq="h"), "price": 20.5 + np.arange(100)})
 
 
-@pytest.mark.parametrize(
-    ("cell", "is_price"), [(-9999, False), (-999.9, False), (99_999, False), (-998, True)]
-)
-def test_a_placeholder_is_no_price(cell: float, is_price: bool) -> None:
-    table = hourly_prices()
-    table.loc[7, "price"] = cell
+def prices_of(table: pd.DataFrame, **options: Any) -> list[float]:
     table.to_csv("p.csv", index=False)
-    expected = table["price"] if is_price else table["price"].drop(7)
-    assert read_prices(PriceOptions("p.csv"), ["gpus"]).series[0].values.tolist() == expected.tolist()
+    return list(read_prices(PriceOptions("p.csv", **options), ["gpus"]).series[0].values)
+
+
+@pytest.mark.parametrize("cells", [[999], [999.99], [9999], [-998], [-999, 800]], ids=str)
+def test_caps_and_floors_are_prices(cells: list[float]) -> None:
+    table = hourly_prices().assign(unit=["EUR/MWh", "€/MWh", "eur / MWH", "EUR/MWh"] * 25)
+    table.loc[1 : len(cells), "price"] = cells
+    assert prices_of(table) == table["price"].tolist()
+
+
+@pytest.mark.parametrize("cell", [-9999, -999.9])
+def test_a_placeholder_is_refused_except_in_a_live_feed(cell: float) -> None:
+    table = hourly_prices()
+    table.loc[[7, 9], "price"] = cell, 1e3 / 3
+    with pytest.raises(TraceError, match=f"seems to be a placeholder.* write {cell - 0.01:.2f}"):
+        prices_of(table)
+    table.loc[9, "price"] = 1e9
+    assert prices_of(table, is_live=True) == table["price"].tolist()
 
 
 def test_all_doubts_about_prices_come_at_once() -> None:
@@ -375,7 +452,7 @@ def test_all_doubts_about_prices_come_at_once() -> None:
 
 
 def test_many_unusable_rows_and_too_few_steps_hide_no_other_doubt() -> None:
-    table = daily()[:45].assign(unit=["kWh", "kWh", "MWh"] * 15)
+    table = daily()[:45].rename(columns={"gpu_hours": "energy"}).assign(unit=["kWh", "kWh", "MWh"] * 15)
     table.loc[::4, "team"] = ""
     with pytest.raises(
         TraceError, match=r"(?s)mixes the units.*too many unusable rows.*at least 20 time steps"

@@ -150,9 +150,9 @@ def test_energy_is_spread_between_the_start_and_end_columns_named_by_the_time_op
     ends[10] = pd.NaT
     table = {"plugin": HOURS[::8], "plugout": ends, "kWh": 10}
     demand = demand_of(tmp_path, table, time="plugin,plugout")
-    assert demand.amounts.ravel()[[0, 1, 2, 10, 11]] == pytest.approx([5, 10, 10, 5, 5], abs=0.01)
-    assert demand.amounts.sum() == pytest.approx(490, abs=0.01)
-    assert "1 of 50 rows has no usable end in 'plugout': left out." in demand.notes
+    assert demand.amounts.ravel()[[0, 1, 2, 10, 11]] == pytest.approx([5, 10, 10, 15, 5], abs=0.01)
+    assert demand.amounts.sum() == pytest.approx(500, abs=0.01)
+    assert "1 of 50 rows has no usable end in plugout: counted at the start." in demand.notes
 
 
 def test_summary_reports_an_unusable_column_in_the_time_option(tmp_path: Path) -> None:

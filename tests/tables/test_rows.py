@@ -469,7 +469,9 @@ def test_store_ids_written_as_integer_and_as_float_are_the_same_agent(tmp_path: 
     assert demand_of(tmp_path, table, kind="jobs").agents == ["1 / small", "2 / small"]
 
 
-def test_many_rows_without_an_amount_are_a_doubt(tmp_path: Path) -> None:
+def test_rows_without_an_amount_are_left_out_with_a_note(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS.repeat(2), "team": [*"ab"] * 400, "kWh": [1, 2, 3, None] * 200})
-    demand = doubtful_demand("200 of 800 rows have no amount in 'kWh', such as line 5", tmp_path, table)
-    assert demand.amounts.sum() == 1200
+    assert (
+        "200 of 800 rows have no amount in 'kWh', such as line 5: left out."
+        in demand_of(tmp_path, table).notes
+    )

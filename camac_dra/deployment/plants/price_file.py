@@ -91,7 +91,8 @@ class PriceFile:
         headings = _headings(path)
         is_plain = "price" in headings and len(headings - _PLAIN_HEADINGS) <= 1
         has_forecast = replay is not None and replay.price_forecast and "forecast" in headings
-        plain = PriceOptions(str(path), forecast="forecast" if has_forecast else None, forecast_optional=True)
+        forecast = "forecast" if has_forecast else None
+        plain = PriceOptions(str(path), forecast=forecast, forecast_optional=True, is_live=True)
         read = partial(read_prices, resources=self._problem.resource_ids, zone=self._training.timezone)
         if replay is None or replay.price_table is None:
             return read(plain)

@@ -24,8 +24,6 @@ _UNIT = r"^([KMGTP]i|[numµkKMGTP])?(B|b|bps|B/s|Wh|W|VA|Hz|%|EUR|USD|GBP|CHF|[$
 _TIME_UNIT = r"(?i)ms|s|secs?|seconds?|min|mins|minutes?|h|hrs?|hours?|days?"
 _PREFIXES = {"n": 1e-9, "u": 1e-6, "µ": 1e-6, "m": 1e-3, "": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _PREFIXES |= {"T": 1e12, "P": 1e15} | {f"{letter}i": 1024.0**n for n, letter in enumerate("KMGTP", 1)}
-_FEW_VALUES = 3  # beside so few others, 999 may be a rate of a tariff
-_NINES = [round(10**digits - rest, 2) for digits in range(3, 10) for rest in (1.0, 0.1, 0.01)]
 SLURM_MEMORY = re.compile(r"(?i)req_?mem|min_memory|(max|ave)(rss|vmsize)|tres\w* v?mem$")  # headings
 SLURM_SIZE = re.compile(r"(Alloc|Req|N)(CPUS|Nodes)|(?i:(Alloc|Req)TRES)")  # other schedulers have ncpus
 
@@ -41,14 +39,6 @@ def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
         return texts
     texts = pc.replace_substring_regex(texts, r"^0[nc?]$", "0")
     return pc.replace_substring_regex(texts, r"(\d[KMGTP])[nc]?$", r"\1i")
-
-
-def are_placeholders(values: np.ndarray) -> np.ndarray:
-    """Flag the values, such as -9999 or 999.9, that are all nines and over twice as large as any other."""
-    nines = np.isin(np.abs(values), _NINES)
-    others = values[~nines & np.isfinite(values)]
-    far = (values < 2.0 * others.min(initial=0.0)) | (values > 2.0 * others.max(initial=0.0))
-    return nines & far & (len(others) > _FEW_VALUES)
 
 
 def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | None] | None:

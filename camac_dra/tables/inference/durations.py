@@ -94,9 +94,10 @@ def unit_doubt(name: str, time_columns: Sequence[str]) -> str:
 def _may_not_be_seconds(durations: np.ndarray) -> bool:
     """Return whether durations (J,) may be minutes, despite a few long ones, or milliseconds."""
     strays = max(MAX_STRAY_LINES, _MAX_LONG_SHARE * len(durations))
-    is_round = not np.nansum(durations % 900.0)  # as seconds, all are whole quarters of an hour
+    usual = np.nanmedian(durations)
+    is_round = usual > DAY / 60.0 and not np.nansum(durations % 900.0)  # whole quarters of an hour in seconds
     is_short = (60.0 * durations > _MONTH).sum() <= strays
-    return bool(np.nanmedian(durations) > _MONTH or (is_short and not is_round))
+    return bool(usual > _MONTH or (is_short and not is_round))
 
 
 def time_limit(

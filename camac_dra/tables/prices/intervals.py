@@ -25,11 +25,12 @@ _MIN_ROWS = 8  # rows needed to detect a step
 _GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
 _MAX_REPEATED_SHARE = 0.02  # of the rows; with more repeated times, a table holds several series
 _ABSURD_SPREADS = 10_000.0  # from the median; a market's price cap is some hundreds of spreads away
+_PLACEHOLDERS = [round(rest - 10**digits, 2) for digits in range(3, 10) for rest in (1.0, 0.1, 0.01)]
 _AUTUMN = (4, 10, 11)  # months in which clocks go back
 
 
 def build_series(
-    table: Table, stamps: Stamps, column: Column, resources: list[str], own: np.ndarray
+    table: Table, stamps: Stamps, column: Column, resources: list[str], own: np.ndarray, *, is_live: bool
 ) -> PriceSeries:
     """Build a series from the rows of ``column`` in ``own`` (J,). Empty cells and errors leave gaps.
 
@@ -37,10 +38,14 @@ def build_series(
         TraceError: the rows have no price.
     """
     table.check_unambiguous(column)
-    table.guesses += mixed_units(table.only(own), column.only(own))
     priced = own & np.isfinite(column.rows())
-    if len(prices := column.rows()[priced]):
+    if len(prices := column.rows()[priced]) and not is_live:
+        table.guesses += mixed_units(table.only(own), column.only(own), is_price=True)
         priced[priced] = np.abs(prices - np.median(prices)) <= _ABSURD_SPREADS * spread_of(prices)  # 1e20
+        prices = column.rows()[priced]
+        if (low := prices.min()) in _PLACEHOLDERS and (2.0 * np.abs(prices[prices > low]) < -low).all():
+            remedy = f"Empty such cells, or write {low - 0.01:.2f} if the price is real"
+            table.guesses.append(f"{low:.2f} in {column.name!r} seems to be a placeholder. {remedy}")
     table.leave_out(own & ~priced, "no price in", column, most=1.0)
     index = np.flatnonzero(own[stamps.rows])
     if np.sign(np.diff(stamps.times[index])).sum() < 0:  # the newest row comes first
@@ -133,8 +138,10 @@ def _check_repeats(
         f"{abridge(map(repr, stamps.names), ' and ')}). {_suggest_node(table, rows, times)}"
     )
     within_an_hour = np.ptp(times[conflicts]) < HOUR <= np.ptp(times)
-    are_few = stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values))
-    (table.guesses.append if are_few else table.doubt)(problem)
+    if stamps.dated and (within_an_hour or len(conflicts) <= _MAX_REPEATED_SHARE * len(values)):
+        table.guesses.append(problem)
+    else:
+        table.doubt(problem)
 
 
 def _suggest_node(table: Table, rows: np.ndarray, times: np.ndarray) -> str:

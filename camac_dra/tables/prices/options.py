@@ -18,7 +18,7 @@ class PriceOptions:
     stamps: str | None = None  # "start" or "end": the edge of its interval that a time marks
     forecast_optional: bool = False  # whether to go on without a forecast that is missing or unreadable
     extra_columns: str | None = None  # a pattern for the headings of the columns in `PriceTable.extras`
-    keeps_placeholders: bool = False  # whether -9999 is a doubtful price, as in stored runs, not a gap
+    is_live: bool = False  # whether it is a deployment's feed, whose few rows cannot show what is an error
     needs_region: bool = False  # whether the demand's local times are to take the zone of the prices
 
 

@@ -5,13 +5,12 @@ from collections.abc import Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 from datetime import UTC, tzinfo
+from functools import partial
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
-import numpy as np
 import pyarrow as pa
 
-from camac_dra.tables.cells.numbers import are_placeholders
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
@@ -114,17 +113,14 @@ def _prices_in(
             f"{table.name}: --price_forecast needs a single price column, but each resource has its own. "
             "Give each resource its own rows instead, with its name in another column"
         )
-    for column in (*used, *extras, *filter(None, [forecast])):
-        if not options.keeps_placeholders:
-            column.values[are_placeholders(column.values)] = np.nan
-        elif len(odd := column.values[are_placeholders(column.values)]):
-            table.guesses.append(f"{odd[0]:g} in {column.name!r} seems to be a placeholder. Empty such cells")
-    series = [build_series(table, stamps, column, owners, own) for column, owners, own in assigned]
+    build = partial(build_series, table, stamps, is_live=options.is_live)
+    series = [build(column, owners, own) for column, owners, own in assigned]
     forecasts = []
     if forecast is not None and not (options.forecast_optional and forecast.unclear):
         with reading_forecast:
-            forecasts = [build_series(table, stamps, forecast, owners, own) for _, owners, own in assigned]
+            forecasts = [build(forecast, owners, own) for _, owners, own in assigned]
     units = {find_unit(table, column.name) for column in used}
+    unused = [one for one in numbers if one not in used]
     return PriceTable(
         name=table.name,
         series=series,
@@ -135,12 +131,10 @@ def _prices_in(
         zone=stamps.zone,
         zone_source=stamps.zone_source,
         unit=units.pop() if len(units) == 1 else None,
-        extras=[build_series(table, stamps, one, *assigned[0][1:]) for one in extras],
+        extras=[build(one, *assigned[0][1:]) for one in extras],
         time_texts=table.column(stamps.names[0]).texts if stamps.unix else pa.array([], pa.string()),
         labels=constant_labels(table),
-        notes=table.notes
-        + table.guesses
-        + _describe_unused([one for one in numbers if one not in used], options),
+        notes=table.notes + table.guesses + _describe_unused(unused, options),
         doubts=table.guesses,
     )
 

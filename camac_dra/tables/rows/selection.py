@@ -3,17 +3,15 @@
 Shapes: J rows, A amount columns.
 """
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import is_code, unit_time
-from camac_dra.tables.cells.numbers import are_placeholders
+from camac_dra.tables.cells.headings import unit_time
 from camac_dra.tables.cells.texts import abridge
-from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
 from camac_dra.tables.inference.durations import are_held, are_jobs, infer_durations, limits_in, time_limit
 from camac_dra.tables.inference.evidence import MAX_AMOUNT, SAMPLE_ROWS, hardly_repeat, repeats
@@ -35,7 +33,6 @@ _MAX_CLOCK_CHANGE_DAYS = 3  # duplicates on up to this many days may be due to c
 _MANY_COLUMNS = 50  # with more amount columns, each is taken to belong to a different agent
 _OUTLIER_GAP = 0.25  # the gap that makes a time an outlier, as a share of the span of the other rows
 _OUTLIER_ROWS = 100  # with fewer rows, that gap must be proportionally larger
-_JOB_ID = r"(?i)(\w+[ _])?(job|session|transaction)[ _.-]?(id|no|nr|num\w*)\.?|job([ _]?name)?|id"
 _LONGEST_STAY = 180 * DAY  # of a job in a scheduler; less than a mistyped year
 
 
@@ -107,11 +104,12 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     usable &= np.isfinite(amounts).any(axis=1)
     if not usable.any():
         raise TraceError(f"{table.name}: no row has a time, a name and an amount")
-    # Before the first amount and after the last, a sheet may have spare rows.
-    inner = empty & (when.times >= when.times[usable].min()) & (when.times <= when.times[usable].max())
-    table.count_unknown_loss(problem, inner)
-    if jobs and not (table.runtime or table.roles):  # those formats say what a repeated ID means
-        usable &= ~_repeated_jobs(roles, table, row_demand)
+    if empty.any() and np.nanmin(amounts) != 1:  # counts that go down to 1 but never to 0 use a blank for 0
+        # Neither a sheet's spare rows nor a regular pause, such as the weekend, are missing amounts.
+        empty &= (when.times >= when.times[usable].min()) & (when.times <= when.times[usable].max())
+        phases = when.times // HOUR % 24, when.times // DAY % 7
+        blank = [pd.Series(empty).groupby([agent, phase]).transform("mean") for phase in phases]
+        table.count_unknown_loss(problem, empty & (np.max(blank, axis=0) <= 0.5))
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
     if runtimes is not None and far.any():
@@ -141,29 +139,6 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
-def job_ids(table: Table) -> Column | None:
-    """Return the column that identifies jobs or sessions, if any."""
-    named = [one for one in table.columns if re.fullmatch(_JOB_ID, one.name) and one.distinct > 1]
-    return max(named, key=lambda one: one.distinct, default=None)
-
-
-def _repeated_jobs(roles: Roles, table: Table, row_demand: np.ndarray) -> np.ndarray:
-    """Return a mask (J,) of the runs of jobs that a later row lists again. Exact copies are no loss.
-
-    Rows with another start, agent, resource or code, such as a task's number, are separate runs.
-    """
-    if (ids := job_ids(table)) is None or ids.has_topic("name"):
-        return np.zeros(len(table.lines), bool)
-    cells = pd.DataFrame({one.name: one.codes for one in table.columns})
-    key = [one.name for one in (ids, roles.agent, roles.resource) if one and one.name in cells]
-    key += [name for name in cells.columns if is_code(name) or re.search("(?i)task|array", name)]
-    again = cells.duplicated([*key, *roles.when.names, *roles.when.began], keep="last").to_numpy()
-    again = again & (ids.codes >= 0)
-    lost = np.where(cells.duplicated(keep="last"), 0.0, row_demand)
-    table.leave_out(again, "the start of a later row with the same", ids, most=1.0, row_demand=lost)
-    return again
-
-
 def _row_demand(roles: Roles, sizes: np.ndarray, durations: np.ndarray | None) -> np.ndarray:
     """Return each row's demand (J,) over all its ``sizes`` (J, A); for a job, its share of the known work.
 
@@ -185,9 +160,8 @@ def _read_amounts(roles: Roles, table: Table) -> np.ndarray:
     for place, column in enumerate(roles.amounts):
         table.check_unambiguous(column)
         for doubt in mixed_units(table, column, roles.resource):
-            table.doubt(doubt)
+            table.doubt(f"{doubt}, or pass --resource COLUMN if they are different resources")
         values = column.rows()
-        values[are_placeholders(values) & (values > 1000.0)] = np.nan  # 999 may be an amount
         is_noise = np.abs(values) < min(_NOISE * np.nan_to_num(values).clip(0.0).mean(), 1.0)  # -1 is a code
         for wrong, what in (
             (np.isnan(values) & (column.codes >= 0), "no number in"),

@@ -59,7 +59,9 @@ DOUBTS = {
     "model has 'A10' and 'a10'": lambda: cloud(hosts=HOSTS.replace("L4", "a10")),
     "has 4 hosts, not 32. Pass --environment.num_agents 4": lambda: cloud(hosts=HOSTS.replace(",20", ",2")),
     r"have no zone, but the prices are in UTC\. Set .*timezone": lambda: site(time="Time (UTC)"),
-    "-9999 in 'price' seems to be a placeholder": lambda: site(first=-9999.0),
+    "-999.00 in 'price' seems to be a placeholder": lambda: site(
+        times=pd.date_range(HOURS[0], periods=400, freq="h"), first=-999.0
+    ),
     "src has 'a' and 'A'": links,
     "line 3: station_id has 'east' and 'East'": lambda: site("East"),
     "conflicting prices": lambda: site(times=HOURS.append(HOURS[30:31])),
@@ -75,6 +77,13 @@ def test_only_a_new_run_refuses_a_doubtful_file(doubt: str) -> None:
         dynamics_class(config.environment).check_data(config.environment)
     assert with_data(config, None, {}, trains=False, is_stored=True) == config
     VectorEnvironment(config.environment).reset(0)
+
+
+def test_only_a_stored_run_repeats_its_hosts_for_other_pods() -> None:
+    config = cloud(hosts=HOSTS.replace(",20", ",2"))
+    assert with_data(config, "pods.csv", {}, trains=False, is_stored=True).environment.num_agents == 32
+    with pytest.raises(CamacError, match="has 4 hosts"):
+        with_data(config, "pods.csv", {}, trains=False)
 
 
 def test_clear_files_are_accepted() -> None:

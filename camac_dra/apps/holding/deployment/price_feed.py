@@ -40,7 +40,7 @@ class PriceFeed:
         """Load the source; raise `ConfigurationError` if it is unreadable or does not fit the options."""
 
         def read_table(path: Path) -> PriceTable:
-            return read_prices(replace(options, file=str(path)), _RESOURCES)
+            return read_prices(replace(options, file=str(path), is_live=True), _RESOURCES)
 
         self._loader = PriceLoader(options.file, read_table, _RESOURCES, HOUR)
         self._past = pd.DataFrame(columns=["price", "published"], dtype=float)  # by the start of the slot

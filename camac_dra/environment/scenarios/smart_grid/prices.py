@@ -69,9 +69,7 @@ def checked_prices(config: SessionsConfig, zone: tzinfo | None) -> np.ndarray:
 def _read_table(config: SessionsConfig, zone: tzinfo | None) -> PriceTable:
     assert config.price is not None
     layout = (config.price_table or PriceTableConfig()).model_dump()
-    options = PriceOptions(
-        resolve_path(config.price), extra_columns=_FORECAST, keeps_placeholders=True, **layout
-    )
+    options = PriceOptions(resolve_path(config.price), extra_columns=_FORECAST, **layout)
     try:
         return read_cached([config.price], guess_prices, options, ["charging"], zone)
     except (TraceError, ConfigurationError) as error:
