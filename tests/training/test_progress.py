@@ -3,6 +3,7 @@
 import io
 import os
 import signal
+import sys
 import threading
 from pathlib import Path
 
@@ -70,6 +71,20 @@ def test_progress_bar_shows_percentage_rate_and_time_left() -> None:
     shown = stream.getvalue()
     for text in ("Training [bold]", " 40%", "1.2k agent steps/s", "1:01 left", "reward [1]", "a remark"):
         assert text in shown
+
+
+def test_a_stream_that_is_kept_from_under_the_bar_is_closed_and_still_writes() -> None:
+    """Colorama writes to such a stream at exit unless it is closed, and that ends in a traceback."""
+    screen = io.StringIO()
+    display = BarDisplay(Console(file=screen, force_terminal=True))
+    display.begin("Training", 0, 100)
+    kept = sys.stderr
+    display.end()
+    print("a late warning", file=kept, flush=True)
+    assert kept.closed
+    assert not sys.stderr.closed
+    assert not kept.isatty()
+    assert "a late warning" in screen.getvalue()
 
 
 def test_progress_bar_is_hidden_without_a_terminal(capsys: pytest.CaptureFixture[str]) -> None:

@@ -91,8 +91,6 @@ def ray_session(
         _start(max(processes + 1, available_cores()))
     else:
         summary = _connect(address, files, configs, code)
-        # Ray imports this when a node comes or goes, and it keeps stdout, which may then be a progress bar's.
-        import_module("ray.autoscaler.v2.utils")
     try:
         # Once Ray runs, SIGTERM would abort the process with a dump.
         with as_ctrl_c((signal.SIGTERM, *HANGUP)):

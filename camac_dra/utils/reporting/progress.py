@@ -16,6 +16,7 @@ from typing import Any, TextIO
 
 from rich.box import SIMPLE_HEAD
 from rich.console import Console
+from rich.file_proxy import FileProxy
 from rich.markup import escape
 from rich.progress import BarColumn, Progress, TaskID, TaskProgressColumn, TextColumn, TimeElapsedColumn
 from rich.table import Table
@@ -122,8 +123,11 @@ class BarDisplay(Display):
     def end(self) -> None:
         """Stop updating the bar and leave it on the screen."""
         if self._progress is not None:
+            proxies = [stream for stream in (sys.stdout, sys.stderr) if isinstance(stream, FileProxy)]
             self._progress.stop()
             self._progress = None
+            for proxy in proxies:  # Numba's and Ray's colorama may keep one, and would write to it at exit
+                proxy.close()
 
     def say(self, text: str) -> None:
         """Write a line above the bar."""
