@@ -47,7 +47,7 @@ PROBLEMS: dict[str, tuple[Any, dict[str, Any], int]] = {
 
 
 def time_exchange(learner: Any) -> tuple[int, float]:
-    """Return the bytes of a learner's gradient, and the seconds of its all-reduce if nobody is late."""
+    """Return the bytes of a learner's gradient, and the seconds of its all-reduce without stragglers."""
     weights = [weight for module in learner.module.values() for weight in module.parameters()]
     gradient = torch.zeros(sum(weight.numel() for weight in weights))
     torch.distributed.barrier()

@@ -374,7 +374,8 @@ def test_utc_offsets_without_minutes_are_accepted(tmp_path: Path, timezone: str 
 
 def test_unknown_time_zone_is_rejected(sessions: str) -> None:
     with pytest.raises(
-        ConfigurationError, match=r"timezone: must be a time zone such as .* got 'Mars/Olympus'"
+        ConfigurationError,
+        match=r"timezone: must be a time zone such as Europe/Berlin or UTC, got 'Mars/Olympus'",
     ):
         dynamics_of(problem(sessions, timezone="Mars/Olympus"))
 

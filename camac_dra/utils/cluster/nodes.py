@@ -208,7 +208,7 @@ class OpenRequest:
         return any(placement_group_table(group)["state"] == "CREATED" for group in self.groups)
 
     def withdraw(self) -> None:
-        """End the request, and free what it has been granted."""
+        """End the request, and release its reserved resources."""
         while self.groups:
             remove_placement_group(self.groups.pop())
 

@@ -356,7 +356,7 @@ class TrainingConfig(Section):
 
     @property
     def sampler_kind(self) -> Literal["learner", "worker"]:
-        """What messages call one of those processes."""
+        """The name of one such process in messages."""
         return "learner" if self.learners_sample else "worker"
 
     @property
